@@ -79,11 +79,7 @@ impl Workload<paxos::Paxos> for Writes {
             key: command_number.to_be_bytes().to_vec().into(),
             version: register::Version(1),
         };
-        register::Request::Propose {
-            token: Token(command_number),
-            instance,
-            value: PAYLOAD.into(),
-        }
+        register::Request::Propose { token: Token(command_number), instance, value: PAYLOAD.into() }
     }
     fn on_event(event: register::Event, _: impl FnMut(register::Request)) -> u64 {
         matches!(event, register::Event::Chosen { token: Some(_), .. }).into()
@@ -111,14 +107,12 @@ where
     fn on_event(event: P::Event, mut respond: impl FnMut(P::Request)) -> u64 {
         use atomic_commit::{Event, Kept, Outcome, Request, Vote};
         match event {
-            Event::Prepare { transaction, work } => respond(Request::Vote {
-                transaction,
-                vote: Vote::Yes { redo: work },
-            }),
-            Event::Commit { transaction, .. } => respond(Request::Done {
-                transaction,
-                kept: Kept::Resource,
-            }),
+            Event::Prepare { transaction, work } => {
+                respond(Request::Vote { transaction, vote: Vote::Yes { redo: work } })
+            }
+            Event::Commit { transaction, .. } => {
+                respond(Request::Done { transaction, kept: Kept::Resource })
+            }
             Event::Ended { outcome, .. } => return (outcome == Outcome::Commit).into(),
             _ => {}
         }
@@ -192,8 +186,7 @@ impl<M: Wire, E> Outlet<M, E> for Output<'_, E> {
     fn message(&mut self, to: NodeId, message: M) {
         self.buffer.clear();
         message.encode(self.buffer);
-        self.network
-            .push((self.id, to, Bytes::copy_from_slice(self.buffer)));
+        self.network.push((self.id, to, Bytes::copy_from_slice(self.buffer)));
     }
     fn event(&mut self, event: E) {
         self.events.push_back(event);
@@ -234,15 +227,10 @@ impl<P: NodeProtocol> Driver<P> for BareDriver<P> {
             self.inputs.push(Input::Timer(timer));
         }
         self.inputs.first()?;
-        let mut output = Output {
-            id: self.id,
-            buffer: &mut self.message,
-            network,
-            events: &mut self.events,
-        };
+        let mut output =
+            Output { id: self.id, buffer: &mut self.message, network, events: &mut self.events };
         while !self.inputs.is_empty() {
-            self.stepper
-                .step(&mut self.protocol, now, self.inputs.drain(..), &mut output);
+            self.stepper.step(&mut self.protocol, now, self.inputs.drain(..), &mut output);
             let (last_lsn, is_forced, records) = self.stepper.take_records();
             for record in records {
                 let start = self.block.len();
@@ -251,9 +239,7 @@ impl<P: NodeProtocol> Driver<P> for BareDriver<P> {
             }
             if is_forced {
                 self.block_count += 1;
-                self.store
-                    .append(self.block_count, &self.block)
-                    .expect("memory does not fail");
+                self.store.append(self.block_count, &self.block).expect("memory does not fail");
                 self.block.clear();
                 self.inputs.push(Input::Durable(last_lsn));
             }
@@ -293,9 +279,7 @@ fn measure<P: NodeProtocol, W: Workload<P>, D: Driver<P>>(batch_size: u64) -> f6
         }
     };
     (0..100).for_each(|_| settle(&mut nodes, Duration::from_millis(10)));
-    let leader_index = nodes[0]
-        .known_leader()
-        .map_or(0, |id| usize::from(id.0) - 1);
+    let leader_index = nodes[0].known_leader().map_or(0, |id| usize::from(id.0) - 1);
     let time_commands = |first_command_number: u64| {
         let start = Instant::now();
         for command_number in first_command_number..first_command_number + COMMAND_COUNT {
@@ -332,9 +316,8 @@ fn compare<P: NodeProtocol, W: Workload<P>>(method_name: &str, pair_count: usize
 }
 
 fn main() {
-    let Ok(pair_count @ 1..) = std::env::args()
-        .nth(1)
-        .map_or(Ok(201), |pair_count| pair_count.parse::<usize>())
+    let Ok(pair_count @ 1..) =
+        std::env::args().nth(1).map_or(Ok(201), |pair_count| pair_count.parse::<usize>())
     else {
         eprintln!("error: the argument must be a positive number of pairs of runs");
         std::process::exit(2);

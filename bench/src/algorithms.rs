@@ -162,17 +162,10 @@ mod tests {
             }
         }
         let mut count = VisitCount(0);
-        for coordinator in [
-            Coordinator::Together,
-            Coordinator::Apart,
-            Coordinator::Replicated,
-        ] {
+        for coordinator in [Coordinator::Together, Coordinator::Apart, Coordinator::Replicated] {
             assert!(placed::<Shipped>("twophase", coordinator, 3, 0, &mut count));
             let is_colocated = coordinator == Coordinator::Together;
-            assert_eq!(
-                placed::<Shipped>("raft", coordinator, 3, 0, &mut count),
-                is_colocated
-            );
+            assert_eq!(placed::<Shipped>("raft", coordinator, 3, 0, &mut count), is_colocated);
         }
         assert_eq!(count.0, 4);
     }
@@ -189,11 +182,7 @@ mod tests {
         let mut names = Names(Vec::new());
         let mut choices = LogChoices::default();
         choices.shards = Some(4);
-        for coordinator in [
-            Coordinator::Together,
-            Coordinator::Apart,
-            Coordinator::Replicated,
-        ] {
+        for coordinator in [Coordinator::Together, Coordinator::Apart, Coordinator::Replicated] {
             let is_placed = placed_with::<Shipped>("twophase", coordinator, 3, choices, &mut names);
             assert_eq!(is_placed, coordinator == Coordinator::Together);
         }

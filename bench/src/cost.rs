@@ -163,10 +163,7 @@ fn sticky_rows<R: Registry>() -> Result<Vec<Row>, String> {
 /// As [`of`].
 pub fn markdown<R: Registry>() -> Result<String, String> {
     let mut rows = sheet::<R>()?;
-    if let Some(last_paxos_row) = rows
-        .iter()
-        .rposition(|row| row.algorithm == paxos::Paxos::NAME)
-    {
+    if let Some(last_paxos_row) = rows.iter().rposition(|row| row.algorithm == paxos::Paxos::NAME) {
         rows.splice(last_paxos_row + 1..last_paxos_row + 1, sticky_rows::<R>()?);
     }
     if R::names().contains(&TwoPhase::NAME) {

@@ -21,11 +21,7 @@ pub fn simulate_groups<A: Runnable>(
     settings: &sim::Settings,
     group_count: u16,
 ) -> sim::Outcome {
-    sim::simulate::<A>(
-        seed,
-        sim::RunOptions::new(settings).with_groups(group_count),
-    )
-    .outcome
+    sim::simulate::<A>(seed, sim::RunOptions::new(settings).with_groups(group_count)).outcome
 }
 
 /// As [`simulate`], or as [`simulate_groups`] if `group_count` is given. `adjust_options` changes the options

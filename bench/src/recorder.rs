@@ -204,10 +204,7 @@ impl Recorder {
             write_times: new_histogram(),
             lateness: new_histogram(),
             second_buckets: (0..second_count)
-                .map(|_| SecondBucket {
-                    done: 0,
-                    response_times: new_histogram(),
-                })
+                .map(|_| SecondBucket { done: 0, response_times: new_histogram() })
                 .collect(),
             counts: Counts::default(),
             ended_in_window: Counts::default(),
@@ -241,10 +238,7 @@ impl Recorder {
 
     /// Records an operation that completed or was abandoned.
     pub fn record(&mut self, sample: &Sample) {
-        let (begin, end) = (
-            self.window.clamp(sample.intended),
-            self.window.clamp(sample.ended),
-        );
+        let (begin, end) = (self.window.clamp(sample.intended), self.window.clamp(sample.ended));
         self.counts.answered += 1;
         self.in_flight_ns -= (self.window.measured - end).as_nanos() as i128;
         self.occupied_ns += end.saturating_sub(begin).as_nanos();
@@ -351,19 +345,9 @@ impl Recorder {
     fn timeline(&self) -> Vec<TimelinePoint> {
         let timeline_point = |(second, bucket): (usize, &SecondBucket)| {
             let Latency { p50, p99, max, .. } = bucket.response_times.latency().unwrap_or_default();
-            TimelinePoint {
-                second: second as u32,
-                operations: bucket.done,
-                p50,
-                p99,
-                max,
-            }
+            TimelinePoint { second: second as u32, operations: bucket.done, p50, p99, max }
         };
-        self.second_buckets
-            .iter()
-            .enumerate()
-            .map(timeline_point)
-            .collect()
+        self.second_buckets.iter().enumerate().map(timeline_point).collect()
     }
 }
 

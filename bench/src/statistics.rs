@@ -65,10 +65,7 @@ pub fn estimate(samples: &[f64], confidence: f64, seed: u64) -> Option<Estimate>
     let value = median(samples)?;
     let mut resampler = Resampler::new(seed);
     let interval = (samples.len() > 1).then(|| {
-        percentile_interval(
-            || resampler.draw_statistic(median_in_place, samples),
-            confidence,
-        )
+        percentile_interval(|| resampler.draw_statistic(median_in_place, samples), confidence)
     });
     Some(Estimate { value, interval })
 }
@@ -142,10 +139,7 @@ struct Resampler {
 
 impl Resampler {
     fn new(seed: u64) -> Self {
-        Self {
-            rng: Pcg64::new(u128::from(seed), 0),
-            samples: Vec::new(),
-        }
+        Self { rng: Pcg64::new(u128::from(seed), 0), samples: Vec::new() }
     }
 
     fn draw_statistic(&mut self, statistic: fn(&mut [f64]) -> Option<f64>, samples: &[f64]) -> f64 {
@@ -157,17 +151,11 @@ impl Resampler {
 }
 
 fn percentile_interval(mut draw_statistic: impl FnMut() -> f64, confidence: f64) -> (f64, f64) {
-    assert!(
-        confidence > 0.0 && confidence < 1.0,
-        "confidence {confidence}"
-    );
+    assert!(confidence > 0.0 && confidence < 1.0, "confidence {confidence}");
     let mut statistics: Vec<f64> = (0..RESAMPLES).map(|_| draw_statistic()).collect();
     statistics.sort_unstable_by(f64::total_cmp);
     let tail_count = ((1.0 - confidence) / 2.0 * RESAMPLES as f64) as usize;
-    (
-        statistics[tail_count],
-        statistics[RESAMPLES - 1 - tail_count],
-    )
+    (statistics[tail_count], statistics[RESAMPLES - 1 - tail_count])
 }
 
 #[cfg(test)]
@@ -185,13 +173,7 @@ mod tests {
     #[test]
     fn single_sample_has_no_interval() {
         let estimate = estimate(&[5.0], 0.95, 1).unwrap();
-        assert_eq!(
-            estimate,
-            Estimate {
-                value: 5.0,
-                interval: None
-            }
-        );
+        assert_eq!(estimate, Estimate { value: 5.0, interval: None });
         assert!(!estimate.is_above(1.0) && !estimate.is_below(10.0));
     }
 
@@ -207,26 +189,16 @@ mod tests {
                 low <= 1.0 && 1.0 <= high
             })
             .count();
-        assert!(
-            (250..=297).contains(&covering_intervals),
-            "{covering_intervals} of 300"
-        );
+        assert!((250..=297).contains(&covering_intervals), "{covering_intervals} of 300");
     }
 
     #[test]
     fn doubled_samples_differ_and_equal_samples_do_not() {
         let base = [100.0, 103.0, 98.0, 101.0, 99.0, 102.0];
         let doubled_samples: Vec<f64> = base.iter().map(|x| 2.0 * x).collect();
-        assert!(
-            ratio(&doubled_samples, &base, 0.95, 1)
-                .unwrap()
-                .is_above(1.9)
-        );
+        assert!(ratio(&doubled_samples, &base, 0.95, 1).unwrap().is_above(1.9));
         let self_ratio = ratio(&base, &base, 0.95, 1).unwrap();
-        assert!(
-            !self_ratio.is_above(1.0) && !self_ratio.is_below(1.0),
-            "{self_ratio:?}"
-        );
+        assert!(!self_ratio.is_above(1.0) && !self_ratio.is_below(1.0), "{self_ratio:?}");
         assert_eq!(ratio(&base, &[0.0, 0.0], 0.95, 1), None);
     }
 
@@ -237,10 +209,7 @@ mod tests {
         stalled_samples[..4].fill(0.0);
         assert_eq!(ratio(&stalled_samples, &base, 0.95, 1).unwrap().value, 1.0);
         let mean_ratio = ratio_of_means(&stalled_samples, &base, 0.95, 1).unwrap();
-        assert!(
-            mean_ratio.value == 0.6 && mean_ratio.is_below(0.95),
-            "{mean_ratio:?}"
-        );
+        assert!(mean_ratio.value == 0.6 && mean_ratio.is_below(0.95), "{mean_ratio:?}");
     }
 
     #[test]

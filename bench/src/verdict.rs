@@ -50,11 +50,7 @@ impl RunEvidence {
     #[must_use]
     pub fn of(measured: &Measured, clients: u32, rate: Option<f64>) -> Self {
         Self {
-            in_flight: if rate.is_some() {
-                measured.in_flight
-            } else {
-                f64::from(clients)
-            },
+            in_flight: if rate.is_some() { measured.in_flight } else { f64::from(clients) },
             rate_times_latency: measured.rate_times_latency,
             rate: rate.map(|target_rate| (target_rate, measured.completions_ops)),
             lost_operations: measured.lost,
@@ -91,11 +87,7 @@ impl Run {
     /// unless the run has one of an earlier kind.
     pub fn invalidate(&mut self, kind: DefectKind, reason: String) {
         self.verdict.refuse(reason.clone());
-        if self
-            .defect
-            .as_ref()
-            .is_none_or(|main_defect| kind <= main_defect.kind)
-        {
+        if self.defect.as_ref().is_none_or(|main_defect| kind <= main_defect.kind) {
             self.defect = Some(Defect { kind, reason });
         }
     }
@@ -105,13 +97,7 @@ impl Run {
 #[must_use]
 #[doc(alias = "check_progress")]
 pub fn nothing_done(counts: &Counts) -> Option<String> {
-    let Counts {
-        done,
-        failed,
-        aborted,
-        timeouts,
-        ..
-    } = *counts;
+    let Counts { done, failed, aborted, timeouts, .. } = *counts;
     (done == 0).then(|| match failed + aborted + timeouts {
         0 => "nothing was done: no operation was started".to_owned(),
         _ => format!(
@@ -182,10 +168,7 @@ fn check_rate(evidence: &RunEvidence) -> Option<String> {
 
 fn check_lost_operations(evidence: &RunEvidence) -> Option<String> {
     (evidence.lost_operations > 0).then(|| {
-        format!(
-            "lost: {} operations neither completed nor timed out",
-            evidence.lost_operations
-        )
+        format!("lost: {} operations neither completed nor timed out", evidence.lost_operations)
     })
 }
 
@@ -205,10 +188,7 @@ fn check_client_starvation(evidence: &RunEvidence) -> Option<String> {
 fn check_safety(evidence: &RunEvidence) -> Option<(DefectKind, String)> {
     let check = evidence.check.as_ref().filter(|check| !check.ok)?;
     Some(match check.is_broken() {
-        true => (
-            DefectKind::Unsafe,
-            format!("not {}: {}", check.kind, check.detail),
-        ),
+        true => (DefectKind::Unsafe, format!("not {}: {}", check.kind, check.detail)),
         false => (DefectKind::Measurement, check.detail.clone()),
     })
 }
@@ -255,22 +235,13 @@ mod tests {
 
     #[test]
     fn sound_run_is_valid_without_warnings() {
-        assert_eq!(
-            verdict_of(&valid_evidence()),
-            Verdict {
-                valid: true,
-                reasons: vec![]
-            }
-        );
+        assert_eq!(verdict_of(&valid_evidence()), Verdict { valid: true, reasons: vec![] });
     }
 
     #[test]
     fn run_that_violates_littles_law_is_invalid() {
         for wrong_product in [60.0, 68.0, 0.0, f64::NAN] {
-            let evidence = RunEvidence {
-                rate_times_latency: wrong_product,
-                ..valid_evidence()
-            };
+            let evidence = RunEvidence { rate_times_latency: wrong_product, ..valid_evidence() };
             assert!(
                 only_invalid_reason(&evidence).starts_with("little's law: 64.00"),
                 "{wrong_product}"
@@ -297,11 +268,7 @@ mod tests {
     #[test]
     fn an_open_loop_that_gives_up_most_operations_was_overloaded() {
         let ms = Duration::from_millis;
-        let window = Window {
-            warmup: ms(0),
-            measured: ms(10_000),
-            timeout: ms(1_000),
-        };
+        let window = Window { warmup: ms(0), measured: ms(10_000), timeout: ms(1_000) };
         let mut recorder = Recorder::new(window);
         for index in 0..10_000 {
             let (outcome, latency_ms) = match index % 4 {
@@ -322,21 +289,13 @@ mod tests {
             overloaded(&counts).as_deref(),
             Some("overloaded: 7500 of 10000 operations were abandoned")
         );
-        let few_failures = Counts {
-            done: 9_800,
-            timeouts: 150,
-            failed: 50,
-            ..Counts::default()
-        };
+        let few_failures = Counts { done: 9_800, timeouts: 150, failed: 50, ..Counts::default() };
         assert_eq!(overloaded(&few_failures), None);
     }
 
     #[test]
     fn a_run_that_loses_operations_is_invalid() {
-        let evidence = RunEvidence {
-            lost_operations: 3,
-            ..valid_evidence()
-        };
+        let evidence = RunEvidence { lost_operations: 3, ..valid_evidence() };
         assert!(only_invalid_reason(&evidence).starts_with("lost: 3 operations"));
     }
 
@@ -351,10 +310,7 @@ mod tests {
                 .starts_with("starved: free clients sent up to 6000 µs")
         );
         assert!(verdict_of(&evidence(4_000, 10_000)).valid);
-        assert!(
-            verdict_of(&evidence(900, 1_000)).valid,
-            "a slice of the scheduler"
-        );
+        assert!(verdict_of(&evidence(900, 1_000)).valid, "a slice of the scheduler");
     }
 
     #[test]
@@ -366,60 +322,32 @@ mod tests {
             failure: (!ok).then_some(Failure::Violated),
             detail: "a stale read".into(),
         };
-        assert!(
-            verdict_of(&RunEvidence {
-                check: Some(check(true)),
-                ..valid_evidence()
-            })
-            .valid
-        );
-        let evidence = RunEvidence {
-            check: Some(check(false)),
-            ..valid_evidence()
-        };
-        assert_eq!(
-            only_invalid_reason(&evidence),
-            "not linearizable: a stale read"
-        );
+        assert!(verdict_of(&RunEvidence { check: Some(check(true)), ..valid_evidence() }).valid);
+        let evidence = RunEvidence { check: Some(check(false)), ..valid_evidence() };
+        assert_eq!(only_invalid_reason(&evidence), "not linearizable: a stale read");
         let mut inconclusive_check = check(false);
         inconclusive_check.failure = Some(Failure::Inconclusive);
         inconclusive_check.detail = "unchecked: node 2 is silent".into();
-        let evidence = RunEvidence {
-            check: Some(inconclusive_check),
-            ..valid_evidence()
-        };
-        assert_eq!(
-            only_invalid_reason(&evidence),
-            "unchecked: node 2 is silent"
-        );
+        let evidence = RunEvidence { check: Some(inconclusive_check), ..valid_evidence() };
+        assert_eq!(only_invalid_reason(&evidence), "unchecked: node 2 is silent");
     }
 
     #[test]
     fn oversubscription_is_a_warning_that_leaves_a_run_valid() {
-        let verdict = verdict_of(&RunEvidence {
-            processes_and_cores: Some((4, 2)),
-            ..valid_evidence()
-        });
+        let verdict =
+            verdict_of(&RunEvidence { processes_and_cores: Some((4, 2)), ..valid_evidence() });
         assert!(verdict.valid);
         assert!(verdict.reasons[0].starts_with("oversubscribed: 4 busy processes on 2 cores"));
         assert!(
-            verdict_of(&RunEvidence {
-                processes_and_cores: Some((2, 2)),
-                ..valid_evidence()
-            })
-            .reasons
-            .is_empty()
+            verdict_of(&RunEvidence { processes_and_cores: Some((2, 2)), ..valid_evidence() })
+                .reasons
+                .is_empty()
         );
     }
 
     #[test]
     fn a_run_in_which_nothing_was_done_measures_nothing() {
-        let counts = Counts {
-            issued: 7,
-            answered: 7,
-            failed: 7,
-            ..Counts::default()
-        };
+        let counts = Counts { issued: 7, answered: 7, failed: 7, ..Counts::default() };
         let reason = nothing_done(&counts).expect("nothing was done");
         assert!(reason.starts_with("nothing was done: 7 operations failed"));
         let mut verdict = verdict_of(&valid_evidence());

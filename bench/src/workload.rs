@@ -33,13 +33,7 @@ pub struct Workload {
 
 impl Default for Workload {
     fn default() -> Self {
-        Self {
-            keys: 10_000,
-            zipf: 0.0,
-            read_ratio: 0.0,
-            payload: 256,
-            seed: 0,
-        }
+        Self { keys: 10_000, zipf: 0.0, read_ratio: 0.0, payload: 256, seed: 0 }
     }
 }
 
@@ -241,10 +235,9 @@ impl Schedule {
         let mut rng = seeded_rng(seed, RngStream::Arrivals, worker);
         let (gap, next_start_secs) = match arrivals {
             // Interleaved, so that all workers together are evenly spaced.
-            Arrivals::Constant => (
-                InterArrival::Constant(1.0 / worker_rate),
-                f64::from(worker) / rate,
-            ),
+            Arrivals::Constant => {
+                (InterArrival::Constant(1.0 / worker_rate), f64::from(worker) / rate)
+            }
             // The sum of independent Poisson processes is a Poisson process.
             Arrivals::Poisson => {
                 let gaps = Exp::new(worker_rate).map_err(|_| WorkloadError::Rate(rate))?;
@@ -252,11 +245,7 @@ impl Schedule {
                 (InterArrival::Random(gaps), first_start_secs)
             }
         };
-        Ok(Self {
-            gap,
-            next_start_secs,
-            rng,
-        })
+        Ok(Self { gap, next_start_secs, rng })
     }
 }
 
@@ -292,25 +281,15 @@ mod tests {
     use std::collections::BTreeSet;
 
     fn operations_of(client: u32) -> Vec<Operation> {
-        let workload = Workload {
-            payload: 16,
-            ..Workload::default()
-        };
-        workload
-            .client(client)
-            .unwrap()
-            .map(|(_, op)| op)
-            .take(1_000)
-            .collect()
+        let workload = Workload { payload: 16, ..Workload::default() };
+        workload.client(client).unwrap().map(|(_, op)| op).take(1_000).collect()
     }
 
     #[test]
     fn every_value_is_written_once() {
         let mut seen_values = BTreeSet::new();
         for op in (0..5).flat_map(operations_of) {
-            let Operation::Put { value, .. } = op else {
-                panic!("no reads were asked for")
-            };
+            let Operation::Put { value, .. } = op else { panic!("no reads were asked for") };
             assert!(seen_values.insert(value));
         }
     }
@@ -323,15 +302,8 @@ mod tests {
 
     #[test]
     fn the_read_ratio_is_kept() {
-        let workload = Workload {
-            read_ratio: 0.25,
-            ..Workload::default()
-        };
-        let read_count = workload
-            .client(0)
-            .unwrap()
-            .take(20_000)
-            .filter(|(k, _)| *k == Kind::Read);
+        let workload = Workload { read_ratio: 0.25, ..Workload::default() };
+        let read_count = workload.client(0).unwrap().take(20_000).filter(|(k, _)| *k == Kind::Read);
         let read_count = read_count.count();
         // Six standard deviations of a binomial of 20,000 draws.
         assert!((4_633..5_367).contains(&read_count), "{read_count}");
@@ -341,34 +313,10 @@ mod tests {
     fn fields_out_of_range_are_named() {
         let valid_workload = Workload::default();
         for (invalid_workload, expected) in [
-            (
-                Workload {
-                    keys: 0,
-                    ..valid_workload
-                },
-                "at least one key",
-            ),
-            (
-                Workload {
-                    zipf: -1.0,
-                    ..valid_workload
-                },
-                "zipf exponent -1",
-            ),
-            (
-                Workload {
-                    read_ratio: 1.5,
-                    ..valid_workload
-                },
-                "read ratio 1.5",
-            ),
-            (
-                Workload {
-                    payload: 15,
-                    ..valid_workload
-                },
-                "payload of 15 bytes",
-            ),
+            (Workload { keys: 0, ..valid_workload }, "at least one key"),
+            (Workload { zipf: -1.0, ..valid_workload }, "zipf exponent -1"),
+            (Workload { read_ratio: 1.5, ..valid_workload }, "read ratio 1.5"),
+            (Workload { payload: 15, ..valid_workload }, "payload of 15 bytes"),
         ] {
             let error = invalid_workload.client(0).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
@@ -402,10 +350,7 @@ mod tests {
     fn poisson_arrivals_keep_the_rate_and_the_variance() {
         let times = all_start_times(Arrivals::Poisson);
         assert!((9_400..10_600).contains(&times.len()), "{}", times.len());
-        let gaps: Vec<f64> = times
-            .windows(2)
-            .map(|p| (p[1] - p[0]).as_secs_f64())
-            .collect();
+        let gaps: Vec<f64> = times.windows(2).map(|p| (p[1] - p[0]).as_secs_f64()).collect();
         let mean = gaps.iter().sum::<f64>() / gaps.len() as f64;
         let variance = gaps.iter().map(|g| (g - mean).powi(2)).sum::<f64>() / gaps.len() as f64;
         // An exponential's standard deviation is its mean.
@@ -415,10 +360,7 @@ mod tests {
 
     #[test]
     fn a_site_uses_its_own_keys_for_the_given_share() {
-        let workload = Workload {
-            keys: 10,
-            ..Workload::default()
-        };
+        let workload = Workload { keys: 10, ..Workload::default() };
         let site_keys = [2, 5, 8].map(kv::key);
         // Of the remaining operations, three in ten hit these keys by chance.
         for (share, expected) in [(1.0, 2_000..2_001), (0.5, 1_200..1_400), (0.0, 500..700)] {
@@ -426,10 +368,7 @@ mod tests {
             operations.set_site(&workload, 2, 3, share);
             let uses_site_key = |(_, operation): &_| matches!(operation, Operation::Put { key, .. } if site_keys.contains(key));
             let site_key_uses = operations.take(2_000).filter(uses_site_key).count();
-            assert!(
-                expected.contains(&site_key_uses),
-                "{site_key_uses} with {share}"
-            );
+            assert!(expected.contains(&site_key_uses), "{site_key_uses} with {share}");
         }
     }
 }

@@ -26,10 +26,7 @@ impl Keys {
         } else {
             Some(Zipf::new(count as f64, theta).map_err(|_| WorkloadError::Zipf(theta))?)
         };
-        Ok(Self {
-            count,
-            distribution,
-        })
+        Ok(Self { count, distribution })
     }
 
     /// One key.
@@ -63,10 +60,7 @@ mod tests {
             let total: f64 = weights.iter().sum();
             for (share, weight) in shares(theta).iter().zip(&weights) {
                 let expected = weight / total;
-                assert!(
-                    (share - expected).abs() < 0.01,
-                    "theta {theta}: {share} {expected}"
-                );
+                assert!((share - expected).abs() < 0.01, "theta {theta}: {share} {expected}");
             }
         }
     }

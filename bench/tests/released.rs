@@ -30,21 +30,10 @@ mod baseline {
 mod cost {
     use bench::cost::*;
     fn cost(it: Cost) {
-        let Cost {
-            delays,
-            sequential_writes,
-            messages,
-            bytes,
-            writes,
-        } = it;
+        let Cost { delays, sequential_writes, messages, bytes, writes } = it;
     }
     fn row(it: Row) {
-        let Row {
-            algorithm,
-            nodes,
-            cost,
-            survived,
-        } = it;
+        let Row { algorithm, nodes, cost, survived } = it;
     }
 }
 
@@ -70,44 +59,24 @@ mod harness_coordinator_killed {
         }
     }
     fn cell(it: Cell) {
-        let Cell {
-            ending,
-            blocked,
-            locks,
-        } = it;
+        let Cell { ending, blocked, locks } = it;
     }
     fn row(it: Row) {
-        let Row {
-            step,
-            partition,
-            cells,
-        } = it;
+        let Row { step, partition, cells } = it;
     }
 }
 
 mod harness_election {
     use bench::harness::election::*;
     fn election(it: Election) {
-        let Election {
-            servers,
-            down,
-            ineligible,
-            timeout,
-            delay,
-            sync,
-            cutoff,
-        } = it;
+        let Election { servers, down, ineligible, timeout, delay, sync, cutoff } = it;
     }
 }
 
 mod harness_locks {
     use bench::harness::locks::*;
     fn goodput(it: Goodput) {
-        let Goodput {
-            elapsed,
-            committed,
-            aborted,
-        } = it;
+        let Goodput { elapsed, committed, aborted } = it;
     }
 }
 
@@ -128,11 +97,7 @@ mod harness_partial {
 mod harness_succession {
     use bench::harness::succession::*;
     fn cost(it: Cost) {
-        let Cost {
-            delays,
-            messages,
-            bytes,
-        } = it;
+        let Cost { delays, messages, bytes } = it;
     }
     fn succession(it: Succession) {
         let Succession { elected, repaired } = it;
@@ -149,11 +114,7 @@ mod harness_virtual_time {
 mod recorder {
     use bench::recorder::*;
     fn window(it: Window) {
-        let Window {
-            warmup,
-            measured,
-            timeout,
-        } = it;
+        let Window { warmup, measured, timeout } = it;
     }
     fn kind(it: Kind) {
         match it {
@@ -171,23 +132,10 @@ mod recorder {
         }
     }
     fn sample(it: Sample) {
-        let Sample {
-            intended,
-            started,
-            ended,
-            kind,
-            outcome,
-        } = it;
+        let Sample { intended, started, ended, kind, outcome } = it;
     }
     fn counts(it: Counts) {
-        let Counts {
-            issued,
-            answered,
-            done,
-            failed,
-            aborted,
-            timeouts,
-        } = it;
+        let Counts { issued, answered, done, failed, aborted, timeouts } = it;
     }
     fn measured(it: Measured) {
         let Measured {
@@ -218,62 +166,26 @@ mod report_compare {
         }
     }
     fn difference(it: Difference) {
-        let Difference {
-            what,
-            metric,
-            ratio,
-            repetitions,
-            by_second,
-            call,
-            loss,
-        } = it;
+        let Difference { what, metric, ratio, repetitions, by_second, call, loss } = it;
     }
     fn comparison(it: Comparison) {
-        let Comparison {
-            differences,
-            left_out,
-        } = it;
+        let Comparison { differences, left_out } = it;
     }
 }
 
 mod report_json {
     use bench::report::json::*;
     fn report(it: Report) {
-        let Report {
-            schema,
-            command,
-            environment,
-            runs,
-            searches,
-        } = it;
+        let Report { schema, command, environment, runs, searches } = it;
     }
     fn search(it: Search) {
-        let Search {
-            algorithm,
-            repetition,
-            bound_us,
-            rate,
-            steps,
-        } = it;
+        let Search { algorithm, repetition, bound_us, rate, steps } = it;
     }
     fn search_step(it: SearchStep) {
-        let SearchStep {
-            rate,
-            throughput_ops,
-            p99_us,
-            held,
-            why,
-        } = it;
+        let SearchStep { rate, throughput_ops, p99_us, held, why } = it;
     }
     fn environment(it: Environment) {
-        let Environment {
-            git,
-            rustc,
-            cpu,
-            cores,
-            kernel,
-            oversubscribed,
-        } = it;
+        let Environment { git, rustc, cpu, cores, kernel, oversubscribed } = it;
     }
     fn run(it: Run) {
         let Run {
@@ -317,14 +229,7 @@ mod report_json {
         } = it;
     }
     fn floor(it: Floor) {
-        let Floor {
-            round_trips,
-            round_trip_us,
-            syncs,
-            sync_us,
-            least_us,
-            ratio,
-        } = it;
+        let Floor { round_trips, round_trip_us, syncs, sync_us, least_us, ratio } = it;
     }
     fn the_loop(it: Loop) {
         match it {
@@ -339,68 +244,25 @@ mod report_json {
         }
     }
     fn latency(it: Latency) {
-        let Latency {
-            min,
-            mean,
-            p50,
-            p90,
-            p99,
-            p999,
-            max,
-        } = it;
+        let Latency { min, mean, p50, p90, p99, p999, max } = it;
     }
     fn stages(it: Stages) {
-        let Stages {
-            queue,
-            sync,
-            network,
-            apply,
-        } = it;
+        let Stages { queue, sync, network, apply } = it;
     }
     fn per_operation(it: PerOperation) {
-        let PerOperation {
-            messages,
-            bytes,
-            syncs,
-            cpu_us,
-        } = it;
+        let PerOperation { messages, bytes, syncs, cpu_us } = it;
     }
     fn timeline_point(it: TimelinePoint) {
-        let TimelinePoint {
-            second,
-            operations,
-            p50,
-            p99,
-            max,
-        } = it;
+        let TimelinePoint { second, operations, p50, p99, max } = it;
     }
     fn fault_report(it: FaultReport) {
-        let FaultReport {
-            kind,
-            target,
-            node,
-            at_s,
-            outage_ms,
-            recovery,
-            detail,
-        } = it;
+        let FaultReport { kind, target, node, at_s, outage_ms, recovery, detail } = it;
     }
     fn recovery(it: Recovery) {
-        let Recovery {
-            detect_ms,
-            elect_ms,
-            commit_ms,
-            catch_up_ms,
-            resolution_ms,
-        } = it;
+        let Recovery { detect_ms, elect_ms, commit_ms, catch_up_ms, resolution_ms } = it;
     }
     fn check_report(it: CheckReport) {
-        let CheckReport {
-            kind,
-            operations,
-            ok,
-            detail,
-        } = it;
+        let CheckReport { kind, operations, ok, detail } = it;
     }
     fn verdict(it: Verdict) {
         let Verdict { valid, reasons } = it;
@@ -417,28 +279,14 @@ mod statistics {
 mod verdict {
     use bench::verdict::*;
     fn evidence(it: Evidence) {
-        let Evidence {
-            in_flight,
-            rate_times_latency,
-            rate,
-            lost,
-            late,
-            load,
-            check,
-        } = it;
+        let Evidence { in_flight, rate_times_latency, rate, lost, late, load, check } = it;
     }
 }
 
 mod workload {
     use bench::workload::*;
     fn workload(it: Workload) {
-        let Workload {
-            keys,
-            zipf,
-            read_ratio,
-            payload,
-            seed,
-        } = it;
+        let Workload { keys, zipf, read_ratio, payload, seed } = it;
     }
     fn arrivals(it: Arrivals) {
         match it {

@@ -28,10 +28,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-const IDENTITY: Identity = Identity {
-    cluster: ClusterId(1),
-    node: NodeId(1),
-};
+const IDENTITY: Identity = Identity { cluster: ClusterId(1), node: NodeId(1) };
 const RECORDS_PER_BATCH: u64 = 16;
 
 fn main() {
@@ -65,13 +62,8 @@ impl Completion for DurableSender {
 /// The child process: writes the given number of batches, then idles until it is killed.
 fn write_batches(directory: &Path, batch_count: u64) {
     let (sender, durable_lsns) = channel();
-    let mut log = Wal::open(
-        directory,
-        IDENTITY,
-        Options::default(),
-        DurableSender(sender),
-    )
-    .unwrap();
+    let mut log =
+        Wal::open(directory, IDENTITY, Options::default(), DurableSender(sender)).unwrap();
     let (mut out, mut next_lsn) = (std::io::stdout().lock(), 1);
     let mut print_lsn = |lsn: Lsn| {
         writeln!(out, "{lsn}").unwrap();
@@ -121,43 +113,29 @@ fn measure(kill_count: u32) {
         results_under_load.push(kill_and_inspect(u64::MAX, kill_delay));
     }
     print_summary("under load", &mut results_under_load);
-    let mut idle_results: Vec<KillResult> = (0..10)
-        .map(|_| kill_and_inspect(2, Duration::from_secs(1)))
-        .collect();
+    let mut idle_results: Vec<KillResult> =
+        (0..10).map(|_| kill_and_inspect(2, Duration::from_secs(1))).collect();
     print_summary("a second after the last write", &mut idle_results);
-    assert!(
-        idle_results.iter().all(|result| result.is_flip_detected),
-        "an idle log is not sealed"
-    );
+    assert!(idle_results.iter().all(|result| result.is_flip_detected), "an idle log is not sealed");
 }
 
 fn print_summary(label: &str, results: &mut [KillResult]) {
-    let undetected_count = results
-        .iter()
-        .filter(|result| !result.is_flip_detected)
-        .count();
+    let undetected_count = results.iter().filter(|result| !result.is_flip_detected).count();
     println!(
         "killed {label}: {} times, a flipped byte noticed {}",
         results.len(),
         results.len() - undetected_count
     );
-    let unsealed_results: Vec<&KillResult> = results
-        .iter()
-        .filter(|result| result.unsealed_records > 0)
-        .collect();
-    let Some(max_unsealed_records) = unsealed_results
-        .iter()
-        .map(|result| result.unsealed_records)
-        .max()
+    let unsealed_results: Vec<&KillResult> =
+        results.iter().filter(|result| result.unsealed_records > 0).collect();
+    let Some(max_unsealed_records) =
+        unsealed_results.iter().map(|result| result.unsealed_records).max()
     else {
         println!("  no acknowledged record was left unsealed");
         return;
     };
-    let longest_age = unsealed_results
-        .iter()
-        .map(|result| result.acknowledgement_age)
-        .max()
-        .unwrap_or_default();
+    let longest_age =
+        unsealed_results.iter().map(|result| result.acknowledgement_age).max().unwrap_or_default();
     println!(
         "  {} left acknowledged records unsealed: at most {max_unsealed_records} (a batch has {RECORDS_PER_BATCH}), \
          acknowledged at most {:.1} ms before",
@@ -209,34 +187,20 @@ fn inspect_log(
     acknowledgement_age: Duration,
 ) -> KillResult {
     let records = places(directory).unwrap();
-    let acknowledged_records: Vec<&RecordPlace> = records
-        .iter()
-        .filter(|record| record.lsn.0 <= acknowledged_lsn)
-        .collect();
-    let unsealed_records = acknowledged_records
-        .iter()
-        .filter(|record| !record.sealed)
-        .count() as u64;
-    let newest_record = acknowledged_records
-        .last()
-        .expect("something was acknowledged");
+    let acknowledged_records: Vec<&RecordPlace> =
+        records.iter().filter(|record| record.lsn.0 <= acknowledged_lsn).collect();
+    let unsealed_records =
+        acknowledged_records.iter().filter(|record| !record.sealed).count() as u64;
+    let newest_record = acknowledged_records.last().expect("something was acknowledged");
     let is_flip_detected = detects_flipped_byte(directory, newest_record);
-    if let Some(last_sealed) = acknowledged_records
-        .iter()
-        .rev()
-        .find(|record| record.sealed)
-    {
+    if let Some(last_sealed) = acknowledged_records.iter().rev().find(|record| record.sealed) {
         assert!(
             detects_flipped_byte(directory, last_sealed),
             "record {} was silently truncated",
             last_sealed.lsn
         );
     }
-    KillResult {
-        unsealed_records,
-        acknowledgement_age,
-        is_flip_detected,
-    }
+    KillResult { unsealed_records, acknowledgement_age, is_flip_detected }
 }
 
 /// Whether opening the log fails when a byte of this record is flipped.

@@ -22,22 +22,11 @@ use std::collections::BTreeMap;
 
 /// Numbers at which arithmetic overflows, and any others.
 fn edge_case_number() -> impl Strategy<Value = u64> {
-    prop_oneof![
-        0..4_u64,
-        (u64::MAX - 3)..=u64::MAX,
-        Just(u64::MAX / 2 + 1),
-        any::<u64>()
-    ]
+    prop_oneof![0..4_u64, (u64::MAX - 3)..=u64::MAX, Just(u64::MAX / 2 + 1), any::<u64>()]
 }
 
 fn edge_case_amount() -> impl Strategy<Value = i64> {
-    prop_oneof![
-        -3..4_i64,
-        Just(i64::MIN),
-        Just(i64::MAX),
-        Just(i64::MAX / 2 + 1),
-        any::<i64>()
-    ]
+    prop_oneof![-3..4_i64, Just(i64::MIN), Just(i64::MAX), Just(i64::MAX / 2 + 1), any::<i64>()]
 }
 
 fn text() -> impl Strategy<Value = Bytes> {
@@ -49,11 +38,7 @@ fn command() -> impl Strategy<Value = Bytes> {
         text().prop_map(|key| Operation::Get { key }),
         (text(), text()).prop_map(|(key, value)| Operation::Put { key, value }),
         (text(), edge_case_number(), text()).prop_map(|(key, expected_version, value)| {
-            Operation::CompareAndSet {
-                key,
-                expected: Version(expected_version),
-                value,
-            }
+            Operation::CompareAndSet { key, expected: Version(expected_version), value }
         }),
         Just(Operation::WhoLeads {}),
     ];
@@ -65,11 +50,7 @@ fn command() -> impl Strategy<Value = Bytes> {
 const INITIAL_BALANCE: i64 = 10;
 
 fn transaction(sequence: u64) -> Transaction {
-    Transaction {
-        coordinator: NodeId(1),
-        boot: Boot(1),
-        sequence,
-    }
+    Transaction { coordinator: NodeId(1), boot: Boot(1), sequence }
 }
 
 proptest! {
@@ -145,9 +126,7 @@ proptest! {
 
 #[test]
 fn a_value_of_one_mebibyte_is_accepted_by_default() {
-    let put = encode(&Operation::Put {
-        key: vec![7; 1 << 10].into(),
-        value: vec![0; 1 << 20].into(),
-    });
+    let put =
+        encode(&Operation::Put { key: vec![7; 1 << 10].into(), value: vec![0; 1 << 20].into() });
     assert!(put.len() <= Limits::default().command_bytes_max);
 }

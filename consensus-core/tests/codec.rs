@@ -29,11 +29,7 @@ fn operation() -> impl Strategy<Value = kv::Operation> {
         payload().prop_map(|key| kv::Operation::Get { key }),
         (payload(), payload()).prop_map(|(key, value)| kv::Operation::Put { key, value }),
         (payload(), version(), payload()).prop_map(|(key, expected_version, value)| {
-            kv::Operation::CompareAndSet {
-                key,
-                expected: expected_version,
-                value,
-            }
+            kv::Operation::CompareAndSet { key, expected: expected_version, value }
         }),
         Just(kv::Operation::WhoLeads {}),
     ]
@@ -42,11 +38,7 @@ fn operation() -> impl Strategy<Value = kv::Operation> {
 fn outcome() -> impl Strategy<Value = kv::Outcome> {
     prop_oneof![
         (any::<u64>(), version(), payload()).prop_map(|(position, version, value)| {
-            kv::Outcome::Value {
-                position,
-                version,
-                value,
-            }
+            kv::Outcome::Value { position, version, value }
         }),
         (any::<u64>(), version())
             .prop_map(|(position, version)| kv::Outcome::Written { position, version }),
@@ -65,18 +57,11 @@ fn ballot() -> impl Strategy<Value = Ballot> {
 }
 
 fn epoch() -> impl Strategy<Value = Epoch> {
-    prop_oneof![
-        any::<u64>().prop_map(Epoch::of_term),
-        ballot().prop_map(Epoch::from),
-    ]
+    prop_oneof![any::<u64>().prop_map(Epoch::of_term), ballot().prop_map(Epoch::from),]
 }
 
 fn kind() -> impl Strategy<Value = EntryKind> {
-    prop_oneof![
-        Just(EntryKind::Command),
-        Just(EntryKind::Noop),
-        Just(EntryKind::Membership)
-    ]
+    prop_oneof![Just(EntryKind::Command), Just(EntryKind::Noop), Just(EntryKind::Membership)]
 }
 
 fn run() -> impl Strategy<Value = Run> {
@@ -85,12 +70,7 @@ fn run() -> impl Strategy<Value = Run> {
         |(commands, first_index, epoch, previous_epoch, kind)| {
             let mut batch = Commands::default();
             commands.iter().for_each(|command| batch.push(command));
-            batch.place(Place {
-                first: Index(first_index),
-                epoch,
-                previous: previous_epoch,
-                kind,
-            })
+            batch.place(Place { first: Index(first_index), epoch, previous: previous_epoch, kind })
         },
     )
 }
@@ -109,10 +89,7 @@ fn check_field_codec<T: Field + PartialEq + Debug>(value: &T) {
     let bytes = Bytes::from(bytes);
     assert_eq!(decode_field::<T>(bytes.clone()).as_ref(), Ok(value));
     for end in 0..bytes.len() {
-        assert!(
-            decode_field::<T>(bytes.slice(..end)).is_err(),
-            "{value:?} cut at {end}"
-        );
+        assert!(decode_field::<T>(bytes.slice(..end)).is_err(), "{value:?} cut at {end}");
     }
     assert_eq!(
         decode_field::<T>([&bytes[..], &[0]].concat().into()),
@@ -125,16 +102,10 @@ fn check_wire_codec<T: Wire + PartialEq + Debug>(value: &T) {
     let bytes = kv::encode(value);
     assert_eq!(T::decode(bytes.clone()).as_ref(), Ok(value));
     for end in 0..bytes.len() {
-        assert!(
-            T::decode(bytes.slice(..end)).is_err(),
-            "{value:?} cut at {end}"
-        );
+        assert!(T::decode(bytes.slice(..end)).is_err(), "{value:?} cut at {end}");
     }
     let with_trailing_byte = Bytes::from([&bytes[..], &[0]].concat());
-    assert!(matches!(
-        T::decode(with_trailing_byte),
-        Err(DecodeError::TrailingBytes(1, _))
-    ));
+    assert!(matches!(T::decode(with_trailing_byte), Err(DecodeError::TrailingBytes(1, _))));
     assert!((1..=T::VERSION).contains(&value.since()), "{value:?}");
 }
 
@@ -275,14 +246,8 @@ fn tail_and_list_agree(steps: &[(u8, u64, u64)]) -> Result<(), TestCaseError> {
             }
         }
         let last_index = base_index + model_entries.len() as u64;
-        prop_assert_eq!(
-            (tail.base(), tail.last()),
-            (Index(base_index), Index(last_index))
-        );
-        prop_assert_eq!(
-            tail.bytes(),
-            model_entries.iter().map(|(_, c)| c.len()).sum::<usize>()
-        );
+        prop_assert_eq!((tail.base(), tail.last()), (Index(base_index), Index(last_index)));
+        prop_assert_eq!(tail.bytes(), model_entries.iter().map(|(_, c)| c.len()).sum::<usize>());
         for (offset, (term, _)) in model_entries.iter().enumerate() {
             let index = Index(base_index + 1 + offset as u64);
             prop_assert_eq!(tail.epoch(index), Some(Epoch::of_term(*term)));
@@ -294,14 +259,9 @@ fn tail_and_list_agree(steps: &[(u8, u64, u64)]) -> Result<(), TestCaseError> {
         tail.each(Index(first_visited_index), Index(last_index), |run| {
             visited_commands.extend(run.iter().map(<[u8]>::to_vec));
         });
-        let expected_entries = model_entries
-            .iter()
-            .skip((first_visited_index - base_index - 1) as usize);
-        prop_assert!(
-            visited_commands
-                .iter()
-                .eq(expected_entries.map(|(_, command)| command))
-        );
+        let expected_entries =
+            model_entries.iter().skip((first_visited_index - base_index - 1) as usize);
+        prop_assert!(visited_commands.iter().eq(expected_entries.map(|(_, command)| command)));
     }
     Ok(())
 }

@@ -31,10 +31,7 @@ impl Protocol for NullProtocol {
         _: Boot,
         _: impl IntoIterator<Item = (Lsn, Number)>,
     ) -> Result<Self, RecoverError> {
-        Err(RecoverError {
-            lsn: Lsn::ZERO,
-            reason: "there is nothing to recover",
-        })
+        Err(RecoverError { lsn: Lsn::ZERO, reason: "there is nothing to recover" })
     }
     fn handle(&mut self, _: Time, _: Input<Self>, _: &mut Effects<Self>) {}
     fn flush(&mut self, _: Time, _: &mut Effects<Self>) {}
@@ -93,14 +90,8 @@ fn batches() -> impl Strategy<Value = Vec<Batch>> {
         3 => Just(Action::EmitEarly),
         1 => Just(Action::Release),
     ];
-    let batch = (
-        proptest::collection::vec(action, 0..5),
-        proptest::option::of(0..=8u64),
-    )
-        .prop_map(|(actions, synced_eighths)| Batch {
-            actions,
-            synced_eighths,
-        });
+    let batch = (proptest::collection::vec(action, 0..5), proptest::option::of(0..=8u64))
+        .prop_map(|(actions, synced_eighths)| Batch { actions, synced_eighths });
     proptest::collection::vec(batch, 1..12)
 }
 
@@ -141,8 +132,7 @@ impl ModelGate {
                 _ => {}
             }
         }
-        self.releases
-            .extend(release_before.map(|before_lsn| (self.last_lsn, before_lsn)));
+        self.releases.extend(release_before.map(|before_lsn| (self.last_lsn, before_lsn)));
         self.release_ready(&mut output);
         output
     }
@@ -154,9 +144,8 @@ impl ModelGate {
             durable_lsn: u64,
             released_items: &mut Vec<T>,
         ) {
-            let ready_items = waiting_items
-                .iter()
-                .take_while(|(required_lsn, _)| *required_lsn <= durable_lsn);
+            let ready_items =
+                waiting_items.iter().take_while(|(required_lsn, _)| *required_lsn <= durable_lsn);
             let ready_count = ready_items.count();
             released_items.extend(waiting_items.drain(..ready_count).map(|(_, item)| item));
         }
@@ -179,11 +168,7 @@ struct RealGate {
 
 impl RealGate {
     fn new(base_lsn: Lsn) -> Self {
-        Self {
-            base_lsn,
-            effects: Effects::new(base_lsn),
-            gate: Gate::new(base_lsn),
-        }
+        Self { base_lsn, effects: Effects::new(base_lsn), gate: Gate::new(base_lsn) }
     }
 
     fn run_batch(&mut self, actions: &[(Action, u64)]) -> GateOutput {
@@ -220,10 +205,7 @@ impl RealGate {
         let mut output = GateOutput::default();
         let durable_lsn = Lsn(self.base_lsn.0 + durable_lsn);
         self.gate.open(durable_lsn, &mut self.effects, &mut output);
-        assert_eq!(
-            (self.gate.durable(), self.effects.durable()),
-            (durable_lsn, durable_lsn)
-        );
+        assert_eq!((self.gate.durable(), self.effects.durable()), (durable_lsn, durable_lsn));
         output
     }
 
@@ -317,11 +299,8 @@ fn a_message_queued_before_a_record_of_its_batch_still_waits_for_it() {
 #[test]
 fn a_lazy_record_holds_back_a_release_and_nothing_else() {
     let mut real_gate = RealGate::new(Lsn::ZERO);
-    let output = real_gate.run_batch(&[
-        (Action::PersistLazily, 1),
-        (Action::Send, 2),
-        (Action::Release, 1),
-    ]);
+    let output =
+        real_gate.run_batch(&[(Action::PersistLazily, 1), (Action::Send, 2), (Action::Release, 1)]);
     assert_eq!((output.messages, output.releases), (vec![2], vec![]));
     assert_eq!(real_gate.open(1).releases, [Lsn(1)]);
 }
@@ -350,9 +329,7 @@ fn authority_on_disk_may_overtake_later_writes() {
     let term_lsn = real_gate.effects.durable();
     real_gate.effects.persist(Number::Is { id: 2 });
     let (to, message) = (NodeId(1), Number::Is { id: 3 });
-    real_gate
-        .effects
-        .send_early(to, message, Early::Authority(term_lsn));
+    real_gate.effects.send_early(to, message, Early::Authority(term_lsn));
     real_gate.effects.emit_early(4, Early::Authority(term_lsn));
     // Bypass `run_batch`, which expects only the records that it wrote itself.
     let mut output = GateOutput::default();
@@ -380,11 +357,7 @@ fn an_event_under_authority_not_on_disk_panics() {
 #[should_panic(expected = "the disk went back from 3 to 2")]
 fn a_decreasing_durable_lsn_panics() {
     let mut real_gate = RealGate::new(Lsn::ZERO);
-    real_gate.run_batch(&[
-        (Action::Persist, 1),
-        (Action::Persist, 2),
-        (Action::Persist, 3),
-    ]);
+    real_gate.run_batch(&[(Action::Persist, 1), (Action::Persist, 2), (Action::Persist, 3)]);
     real_gate.open(3);
     real_gate.open(2);
 }

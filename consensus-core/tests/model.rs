@@ -88,30 +88,19 @@ impl Protocol for Election {
         while let Some((lsn, record)) = records.next() {
             match record {
                 Record::Begin {} if records.peek().is_none() => {
-                    return Err(RecoverError {
-                        lsn,
-                        reason: "a vote for nobody",
-                    });
+                    return Err(RecoverError { lsn, reason: "a vote for nobody" });
                 }
                 Record::Begin {} => {}
                 Record::Voted { candidate } => voted_for = Some(candidate),
             }
         }
-        Ok(Self {
-            config,
-            voted_for,
-            voters: Tally::EMPTY,
-            response_count: 0,
-        })
+        Ok(Self { config, voted_for, voters: Tally::EMPTY, response_count: 0 })
     }
 
     fn handle(&mut self, _: Time, input: Input<Self>, effects: &mut Effects<Self>) {
         match input {
             Input::Request(Campaign) | Input::Timer(()) => {
-                self.config
-                    .members
-                    .iter()
-                    .for_each(|node| effects.send(node, Message::Ask {}));
+                self.config.members.iter().for_each(|node| effects.send(node, Message::Ask {}));
                 effects.set_timer((), Duration::ZERO..=Duration::ZERO);
             }
             Input::Reclaim(before_lsn) => {
@@ -122,17 +111,11 @@ impl Protocol for Election {
                 }
                 effects.release(before_lsn);
             }
-            Input::Receive {
-                from,
-                message: Message::Ask {},
-            } => self.on_ask(from, effects),
+            Input::Receive { from, message: Message::Ask {} } => self.on_ask(from, effects),
             Input::Durable(_) => {
                 assert!(self.config.fault != Fault::PanicsWhileSending, "written");
             }
-            Input::Receive {
-                from,
-                message: Message::Vote {},
-            } => {
+            Input::Receive { from, message: Message::Vote {} } => {
                 let is_new = self.voters.add(&self.config.members, from);
                 assert!(is_new || self.config.fault != Fault::Panics, "asked once");
                 let vote_count = if self.config.fault == Fault::CountsTwice {
@@ -250,11 +233,7 @@ impl Algorithm for Election {
     type Invariants = OneWinner;
 
     fn config(fault: &Fault, members: &Members, node: NodeId) -> Result<Config, String> {
-        Ok(Config {
-            node,
-            members: members.clone(),
-            fault: *fault,
-        })
+        Ok(Config { node, members: members.clone(), fault: *fault })
     }
     fn service(_: &Fault, _: &Members, _: NodeId, _: Boot) -> NoService {
         NoService
@@ -273,17 +252,11 @@ fn explore(fault: Fault, bounds: Bounds) -> Exploration {
         .expect("every fault fits")
         .ask(NodeId(1), Campaign)
         .ask(NodeId(2), Campaign)
-        .sometimes("one is elected", |state| {
-            state.told().any(|(node, _)| node == NodeId(1))
-        })
-        .sometimes("the other is elected", |state| {
-            state.told().any(|(node, _)| node == NodeId(2))
-        })
+        .sometimes("one is elected", |state| state.told().any(|(node, _)| node == NodeId(1)))
+        .sometimes("the other is elected", |state| state.told().any(|(node, _)| node == NodeId(2)))
         .sometimes("a vote survives a crash", |state| {
             state.crashes() > 0
-                && state
-                    .nodes()
-                    .any(|(_, node)| node.boot().0 > 1 && node.records().count() > 0)
+                && state.nodes().any(|(_, node)| node.boot().0 > 1 && node.records().count() > 0)
         })
         .explore()
 }
@@ -316,11 +289,7 @@ fn a_correct_election_is_fully_explored_and_reaches_every_goal() {
 
 #[test]
 fn duplicate_messages_violate_nothing() {
-    let bounds = Bounds {
-        crashes: 0,
-        repeats: 1,
-        ..ONE_CRASH
-    };
+    let bounds = Bounds { crashes: 0, repeats: 1, ..ONE_CRASH };
     let report = explore(Fault::None, bounds);
     eprintln!("one repeat: {report}");
     assert!(report.exhausted, "{report}");
@@ -330,14 +299,8 @@ fn duplicate_messages_violate_nothing() {
 
 #[test]
 fn crash_states_are_unreached_without_crashes() {
-    let bounds = Bounds {
-        crashes: 0,
-        ..ONE_CRASH
-    };
-    assert_eq!(
-        explore(Fault::None, bounds).unreached,
-        ["a vote survives a crash"]
-    );
+    let bounds = Bounds { crashes: 0, ..ONE_CRASH };
+    assert_eq!(explore(Fault::None, bounds).unreached, ["a vote survives a crash"]);
     // Sending votes early breaks nothing without crashes.
     assert!(explore(Fault::SendsEarly, bounds).exhausted);
 }
@@ -354,77 +317,41 @@ fn a_vote_never_written_elects_two() {
 
 #[test]
 fn records_that_belong_together_are_torn_apart_by_a_crash() {
-    assert_bug_found(
-        Fault::Torn,
-        ONE_CRASH,
-        "every prefix of the records is a legal state",
-    );
+    assert_bug_found(Fault::Torn, ONE_CRASH, "every prefix of the records is a legal state");
 }
 
 #[test]
 fn a_vote_counted_twice_is_found_only_if_messages_repeat() {
-    let bounds = Bounds {
-        crashes: 0,
-        ..ONE_CRASH
-    };
+    let bounds = Bounds { crashes: 0, ..ONE_CRASH };
     assert!(explore(Fault::CountsTwice, bounds).exhausted);
-    let bounds_with_duplicates = Bounds {
-        repeats: 1,
-        ..bounds
-    };
+    let bounds_with_duplicates = Bounds { repeats: 1, ..bounds };
     assert_bug_found(Fault::CountsTwice, bounds_with_duplicates, "one winner");
 }
 
 #[test]
 fn a_panic_is_a_violation_with_a_trace() {
-    let bounds = Bounds {
-        crashes: 0,
-        alarms: 1,
-        ..ONE_CRASH
-    };
-    assert!(
-        explore(
-            Fault::Panics,
-            Bounds {
-                alarms: 0,
-                ..bounds
-            }
-        )
-        .exhausted
-    );
+    let bounds = Bounds { crashes: 0, alarms: 1, ..ONE_CRASH };
+    assert!(explore(Fault::Panics, Bounds { alarms: 0, ..bounds }).exhausted);
     assert_bug_found(Fault::Panics, bounds, "no assertion fails");
 }
 
 /// States with more messages are pruned, and the panic occurs in a step that leads to such a state.
 #[test]
 fn a_panic_in_the_step_that_leaves_the_bounds_is_found() {
-    let bounds = Bounds {
-        crashes: 0,
-        messages: 3,
-        ..ONE_CRASH
-    };
+    let bounds = Bounds { crashes: 0, messages: 3, ..ONE_CRASH };
     assert!(explore(Fault::None, bounds).exhausted);
     assert_bug_found(Fault::PanicsWhileSending, bounds, "no assertion fails");
 }
 
 #[test]
 fn a_vote_released_before_it_is_rewritten_elects_two() {
-    let bounds = Bounds {
-        reclaims: 1,
-        ..ONE_CRASH
-    };
+    let bounds = Bounds { reclaims: 1, ..ONE_CRASH };
     assert!(explore(Fault::None, bounds).exhausted);
     assert_bug_found(Fault::ReleasesEarly, bounds, "one vote a node");
 }
 
 #[test]
 fn an_exploration_cut_short_is_not_exhausted() {
-    let report = explore(
-        Fault::None,
-        Bounds {
-            transitions: 500,
-            ..ONE_CRASH
-        },
-    );
+    let report = explore(Fault::None, Bounds { transitions: 500, ..ONE_CRASH });
     assert!(!report.exhausted && report.counterexample.is_none());
 }

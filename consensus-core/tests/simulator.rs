@@ -57,51 +57,31 @@ impl Protocol for OneNode {
         for (_, Record::Entries { run: entries }) in records {
             log.append(entries);
         }
-        Ok(Self {
-            node,
-            log,
-            commit_index: Index::ZERO,
-        })
+        Ok(Self { node, log, commit_index: Index::ZERO })
     }
 
     fn handle(&mut self, _: Time, input: Input<Self>, effects: &mut Effects<Self>) {
         match input {
             Input::Start => {
-                let voter = Member {
-                    node: self.node,
-                    disk: DiskId::default(),
-                    context: Bytes::new(),
-                };
+                let voter =
+                    Member { node: self.node, disk: DiskId::default(), context: Bytes::new() };
                 effects.emit(Event::MembersChanged {
                     index: Index::ZERO,
-                    members: Box::new(Membership {
-                        voters: vec![voter],
-                        ..Membership::default()
-                    }),
+                    members: Box::new(Membership { voters: vec![voter], ..Membership::default() }),
                 });
-                effects.emit(Event::LeaderChanged {
-                    epoch: EPOCH,
-                    leader: Some(self.node),
-                });
+                effects.emit(Event::LeaderChanged { epoch: EPOCH, leader: Some(self.node) });
             }
             Input::Request(Request::Propose { token, commands }) => {
                 let entries = commands.place(self.log.next_place(EPOCH));
                 if let Some(token) = token {
-                    effects.emit(Event::Appended {
-                        token,
-                        first: entries.first(),
-                        epoch: EPOCH,
-                    });
+                    effects.emit(Event::Appended { token, first: entries.first(), epoch: EPOCH });
                 }
-                effects.persist(Record::Entries {
-                    run: entries.clone(),
-                });
+                effects.persist(Record::Entries { run: entries.clone() });
                 self.log.append(entries);
             }
-            Input::Request(Request::Read { token }) => effects.emit(Event::ReadReady {
-                token,
-                index: self.log.last(),
-            }),
+            Input::Request(Request::Read { token }) => {
+                effects.emit(Event::ReadReady { token, index: self.log.last() })
+            }
             _ => {}
         }
     }
@@ -109,10 +89,9 @@ impl Protocol for OneNode {
     fn flush(&mut self, _: Time, effects: &mut Effects<Self>) {
         let last_index = self.log.last();
         if last_index > self.commit_index {
-            self.log
-                .each(self.commit_index.next(), last_index, |entries| {
-                    effects.emit(Event::Committed(entries.clone()));
-                });
+            self.log.each(self.commit_index.next(), last_index, |entries| {
+                effects.emit(Event::Committed(entries.clone()));
+            });
             self.commit_index = last_index;
         }
     }
@@ -231,10 +210,7 @@ impl Algorithm for OneNode {
 }
 
 fn single_node_settings() -> Settings {
-    Settings {
-        nodes: Some(1),
-        ..Settings::default()
-    }
+    Settings { nodes: Some(1), ..Settings::default() }
 }
 
 /// The property by which the first of 100 seeds finds the bug.

@@ -55,9 +55,7 @@ fn tick(cluster: &mut Cluster, now: &mut Duration) -> Result<(), NodeError> {
     *now += Duration::from_millis(10);
     let mut messages_in_flight = Vec::new();
     for (id, (node, text)) in cluster.iter_mut() {
-        node.step(*now, |to, bytes| {
-            messages_in_flight.push((*id, to, bytes.to_vec()))
-        })?;
+        node.step(*now, |to, bytes| messages_in_flight.push((*id, to, bytes.to_vec())))?;
         while let Some(event) = node.next_event() {
             match event {
                 LogEvent::Committed { commands, .. } => text.extend(commands.iter().flatten()),

@@ -33,13 +33,7 @@ impl MultiPaxos {
         }
         if ballot < self.promised {
             let promised_ballot = self.promised;
-            effects.send(
-                from,
-                Message::Reject {
-                    ballot,
-                    promised: promised_ballot,
-                },
-            );
+            effects.send(from, Message::Reject { ballot, promised: promised_ballot });
             return false;
         }
         // This node missed the leader's phase 1. It promises now, so that a delayed accept of a
@@ -71,10 +65,7 @@ impl MultiPaxos {
         self.leader_chosen = self.leader_chosen.max(chosen_index);
         self.catch_up.entries_arrived = true;
         if first > self.slots.last() {
-            let lsn = effects.persist(Record::Accepted {
-                ballot,
-                run: run.clone(),
-            });
+            let lsn = effects.persist(Record::Accepted { ballot, run: run.clone() });
             self.wal_marks.record_write(lsn, last, run.payload_bytes());
             self.note_write(lsn, run.payload_bytes(), effects);
             self.slots.put_written(ballot, run, lsn);
@@ -95,12 +86,8 @@ impl MultiPaxos {
         if self.slots.accepted_through(first, last, ballot) == last {
             return;
         }
-        let lsn = effects.persist(Record::Accepted {
-            ballot,
-            run: unchosen_run.clone(),
-        });
-        self.wal_marks
-            .record_write(lsn, last, unchosen_run.payload_bytes());
+        let lsn = effects.persist(Record::Accepted { ballot, run: unchosen_run.clone() });
+        self.wal_marks.record_write(lsn, last, unchosen_run.payload_bytes());
         self.note_write(lsn, unchosen_run.payload_bytes(), effects);
         if self.slots.conflicts_with(&unchosen_run) {
             self.overwrite_record = Since::new(lsn, effects.durable());
@@ -122,11 +109,7 @@ impl MultiPaxos {
             pending_range => {
                 if let Some((first, last)) = pending_range.replace((first, last)) {
                     let ballot = self.promised;
-                    let message = Message::Accepted {
-                        ballot,
-                        first,
-                        last,
-                    };
+                    let message = Message::Accepted { ballot, first, last };
                     effects.send(leader, message);
                 }
             }
@@ -154,11 +137,7 @@ impl MultiPaxos {
     ) {
         if self.accepts_leader(from, ballot, effects) && self.may_confirm(from, effects) {
             let is_lease_granted = self.grant_if_acceptable(now, ballot, lease_nanos);
-            let message = Message::Confirmed {
-                ballot,
-                round,
-                granted: is_lease_granted,
-            };
+            let message = Message::Confirmed { ballot, round, granted: is_lease_granted };
             effects.send(from, message);
         }
     }
@@ -167,11 +146,7 @@ impl MultiPaxos {
     pub(crate) fn flush_acceptor(&mut self, effects: &mut Effects<Self>) {
         if let Some((first, last)) = self.pending_ack.take() {
             let ballot = self.promised;
-            let message = Message::Accepted {
-                ballot,
-                first,
-                last,
-            };
+            let message = Message::Accepted { ballot, first, last };
             // The persistence gate holds this message until the acceptances are durable.
             effects.send(ballot.node, message);
         }
@@ -189,8 +164,7 @@ impl MultiPaxos {
         let chosen_index = if planted!(self.config.options, ChosenUnverified) {
             self.slots.filled_through(first, leader_chosen)
         } else {
-            self.slots
-                .accepted_through(first, leader_chosen, self.promised)
+            self.slots.accepted_through(first, leader_chosen, self.promised)
         };
         self.mark_chosen_through(chosen_index);
     }

@@ -35,11 +35,7 @@ impl Options {
     /// presumed dead after two thirds of `min_timeout`, and a node campaigns at most `min_timeout` later.
     #[must_use]
     pub fn with_election_timeout(self, min_timeout: Duration) -> Self {
-        Self {
-            heartbeat: min_timeout / 3,
-            campaign: min_timeout * 2 / 15..=min_timeout,
-            ..self
-        }
+        Self { heartbeat: min_timeout / 3, campaign: min_timeout * 2 / 15..=min_timeout, ..self }
     }
 
     /// Sets one option by name, in the syntax of a scenario's first step: `alpha=4`,
@@ -49,11 +45,7 @@ impl Options {
     /// # Errors
     /// A message for the user if the name is unknown or the value is invalid.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
-        let parse_number = || {
-            value
-                .parse()
-                .map_err(|_| format!("`{value}` is not a number"))
-        };
+        let parse_number = || value.parse().map_err(|_| format!("`{value}` is not a number"));
         match (name, value) {
             ("elections", "on" | "off") => self.elections = value == "on",
             ("elections", _) => return Err(format!("`{name}` is on or off, not `{value}`")),
@@ -90,10 +82,7 @@ impl Algorithm for MultiPaxos {
             context: Bytes::new(),
         });
         let membership = Membership {
-            voters: all_members
-                .by_ref()
-                .take(members.count() - learner_count)
-                .collect(),
+            voters: all_members.by_ref().take(members.count() - learner_count).collect(),
             outgoing: Vec::new(),
             learners: all_members.collect(),
         };
@@ -109,9 +98,7 @@ impl Algorithm for MultiPaxos {
             ("unrest", options.unrest.every > 0),
         ];
         let ignored_fields = fields.iter().filter(|(_, is_set)| is_nested && *is_set);
-        ignored_fields
-            .map(|(name, _)| String::from(*name))
-            .collect()
+        ignored_fields.map(|(name, _)| String::from(*name)).collect()
     }
 
     fn named_options() -> Vec<consensus_core::options::NamedOption<Options>> {
@@ -150,10 +137,7 @@ impl Algorithm for MultiPaxos {
 
     /// Reserves half of a message for framing, which can be as large as short commands.
     fn within(options: Options, message_bytes: usize) -> Options {
-        Options {
-            append_bytes_max: options.append_bytes_max.min(message_bytes / 2),
-            ..options
-        }
+        Options { append_bytes_max: options.append_bytes_max.min(message_bytes / 2), ..options }
     }
 
     fn draw(members: &Members, rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Options {
@@ -335,10 +319,7 @@ impl Algorithm for MultiPaxos {
             }
             history.accepted = accepted.ballot.into();
         }
-        history.epoch = history
-            .epoch
-            .max(history.accepted)
-            .max(self.promised.into());
+        history.epoch = history.epoch.max(history.accepted).max(self.promised.into());
         history.committed = self.chosen_index;
         Some(history)
     }
@@ -361,10 +342,7 @@ impl Algorithm for MultiPaxos {
         if ballot.node.0 > 0 {
             return epoch;
         }
-        Ballot::first(NodeId(1), Boot(1))
-            .above(ballot)
-            .unwrap_or(ballot)
-            .into()
+        Ballot::first(NodeId(1), Boot(1)).above(ballot).unwrap_or(ballot).into()
     }
 
     fn warning(&self) -> Option<String> {

@@ -130,10 +130,7 @@ impl Options {
         match self.lease_trusted() {
             _ if self.lease == Some(Duration::ZERO) => Ok(()),
             Some(trusted_duration) if trusted_duration <= self.heartbeat * 9 / 8 => {
-                Err(ConfigError::Lease {
-                    trusted: trusted_duration,
-                    heartbeat: self.heartbeat,
-                })
+                Err(ConfigError::Lease { trusted: trusted_duration, heartbeat: self.heartbeat })
             }
             _ => Ok(()),
         }
@@ -166,10 +163,7 @@ impl Config {
             disk: DiskId::default(),
             context: bytes::Bytes::new(),
         });
-        let membership = Membership {
-            voters: voters.collect(),
-            ..Membership::default()
-        };
+        let membership = Membership { voters: voters.collect(), ..Membership::default() };
         Self::joining(node, membership, options)
     }
 
@@ -211,11 +205,7 @@ impl Config {
         if members.find(node).is_some() {
             Flexible::new(voters, phase1_size, phase2_size)?;
         }
-        Ok(Self {
-            node,
-            members,
-            options,
-        })
+        Ok(Self { node, members, options })
     }
 }
 

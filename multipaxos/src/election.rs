@@ -57,9 +57,8 @@ impl MultiPaxos {
         if !self.is_voter() {
             return;
         }
-        let Some(ballot) = self
-            .base_ballot
-            .above(self.promised.max(self.heartbeats.highest_peer_promise()))
+        let Some(ballot) =
+            self.base_ballot.above(self.promised.max(self.heartbeats.highest_peer_promise()))
         else {
             return;
         };
@@ -97,11 +96,7 @@ impl MultiPaxos {
         released_ballot: Ballot,
         effects: &mut Effects<Self>,
     ) {
-        let message = Message::Prepare {
-            ballot: self.promised,
-            after,
-            released: released_ballot,
-        };
+        let message = Message::Prepare { ballot: self.promised, after, released: released_ballot };
         effects.send_early(peer, message, Early::Campaign);
     }
 
@@ -127,13 +122,7 @@ impl MultiPaxos {
         }
         if ballot < self.promised {
             let promised_ballot = self.promised;
-            return effects.send(
-                from,
-                Message::Reject {
-                    ballot,
-                    promised: promised_ballot,
-                },
-            );
+            return effects.send(from, Message::Reject { ballot, promised: promised_ballot });
         }
         if ballot > self.promised {
             self.promise(ballot, effects);
@@ -165,10 +154,7 @@ impl MultiPaxos {
             Ok(page) => {
                 let run_bytes = page.accepted.iter().map(|(_, run)| run.payload_bytes());
                 self.heartbeats.on_page_sent(run_bytes.sum());
-                Message::Promise {
-                    ballot,
-                    page: Box::new(page),
-                }
+                Message::Promise { ballot, page: Box::new(page) }
             }
             Err(Unavailable::Evicted) => {
                 return self.defer(candidate, Deferred::Promise { ballot, after });
@@ -177,10 +163,7 @@ impl MultiPaxos {
                 let Some(trimmed_through) = self.send_snapshot(candidate, effects) else {
                     return;
                 };
-                Message::Trimmed {
-                    ballot,
-                    through: trimmed_through,
-                }
+                Message::Trimmed { ballot, through: trimmed_through }
             }
         };
         send_response(candidate, message, skips_disk_wait, effects);
@@ -251,12 +234,8 @@ impl MultiPaxos {
                 // for the others. If there are no such slots, do not record the promise: it would
                 // count toward the next configuration, although its values were dropped.
                 let lacks_quorum = |c: &&Configuration| !leader.promises.is_quorum(c, Some(node));
-                let Some(first_slot) = self
-                    .memberships
-                    .active()
-                    .iter()
-                    .find(lacks_quorum)
-                    .map(|c| c.first_slot)
+                let Some(first_slot) =
+                    self.memberships.active().iter().find(lacks_quorum).map(|c| c.first_slot)
                 else {
                     return;
                 };
@@ -355,9 +334,8 @@ impl MultiPaxos {
             return;
         }
         // The candidate's own acceptor is part of the quorum, so all its unchosen slots count.
-        let mut merged_through = self
-            .chosen_index
-            .max(promises.own_merged_through.unwrap_or_default());
+        let mut merged_through =
+            self.chosen_index.max(promises.own_merged_through.unwrap_or_default());
         while let Some((ballot, run)) = self.slots.read_after(merged_through, usize::MAX) {
             let Some(run) = run else {
                 // The run is evicted. Resume from here once it has been read back.
@@ -367,10 +345,7 @@ impl MultiPaxos {
             promises.highest_accepted.put_higher(ballot, &run);
             merged_through = run.last();
         }
-        assert_eq!(
-            self.promised.node, node,
-            "a node leads only under its own ballot"
-        );
+        assert_eq!(self.promised.node, node, "a node leads only under its own ballot");
         let placeholder = Promises::new(self.chosen_index, Ballot::ZERO);
         let promises = core::mem::replace(promises, Box::new(placeholder));
         let leader = Leader::new(promises, self.chosen_index, effects.durable());

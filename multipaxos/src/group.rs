@@ -44,10 +44,7 @@ impl Configuration {
     pub(crate) fn new(members: &Membership, first_slot: Index, options: &Options) -> Self {
         let voters = members.voters.iter().map(|member| member.node);
         let members = Members::new(voters).expect("a membership is validated before it is decided");
-        Self {
-            first_slot,
-            quorums: quorums(members, options),
-        }
+        Self { first_slot, quorums: quorums(members, options) }
     }
 
     #[inline]
@@ -93,10 +90,7 @@ pub(crate) fn quorums_with_sizes(
 /// Drops the contexts, which may be large and are not needed to contact former members.
 fn without_contexts(members: &Membership) -> Membership {
     let mut stripped_members = members.clone();
-    let all_members = stripped_members
-        .voters
-        .iter_mut()
-        .chain(&mut stripped_members.learners);
+    let all_members = stripped_members.voters.iter_mut().chain(&mut stripped_members.learners);
     all_members.for_each(|member| member.context = Bytes::new());
     stripped_members
 }
@@ -115,11 +109,8 @@ pub(crate) struct MembershipHistory {
 
 impl MembershipHistory {
     pub(crate) fn new(members: Membership, options: &Options) -> Self {
-        let initial_membership = ChosenMembership {
-            entry_index: Index::ZERO,
-            members,
-            first_slot: Index::ZERO,
-        };
+        let initial_membership =
+            ChosenMembership { entry_index: Index::ZERO, members, first_slot: Index::ZERO };
         Self {
             active: vec![Configuration::new(
                 &initial_membership.members,
@@ -139,11 +130,7 @@ impl MembershipHistory {
         }
         history.retire_configurations(manifest.index);
         let next_slot = manifest.index.next();
-        if history
-            .memberships
-            .get(1)
-            .is_some_and(|membership| membership.first_slot <= next_slot)
-        {
+        if history.memberships.get(1).is_some_and(|membership| membership.first_slot <= next_slot) {
             // The list already has the current membership, with its real entry index, after the
             // earlier ones.
             history.memberships.remove(0);
@@ -199,9 +186,8 @@ impl MembershipHistory {
     #[inline]
     pub(crate) fn current_configuration_end(&self) -> Index {
         let next_configuration = self.active.get(1);
-        next_configuration.map_or(Index(u64::MAX), |next_configuration| {
-            next_configuration.first_slot.previous()
-        })
+        next_configuration
+            .map_or(Index(u64::MAX), |next_configuration| next_configuration.first_slot.previous())
     }
 
     /// The configurations of the slots not yet chosen, in slot order.
@@ -212,9 +198,7 @@ impl MembershipHistory {
 
     /// Whether `node` decides any slot not yet chosen.
     pub(crate) fn is_voter(&self, node: NodeId) -> bool {
-        self.active
-            .iter()
-            .any(|configuration| configuration.contains(node))
+        self.active.iter().any(|configuration| configuration.contains(node))
     }
 
     /// The last slot in which `node` may propose as leader. Unlimited, unless a pending change
@@ -223,9 +207,8 @@ impl MembershipHistory {
         let last_position = self.active.iter().rposition(|c| c.contains(node));
         let next_configuration =
             last_position.and_then(|last_position| self.active.get(last_position + 1));
-        next_configuration.map_or(Index(u64::MAX), |next_configuration| {
-            next_configuration.first_slot.previous()
-        })
+        next_configuration
+            .map_or(Index(u64::MAX), |next_configuration| next_configuration.first_slot.previous())
     }
 
     /// The last slot that must be filled for the newest membership to take effect.
@@ -244,9 +227,8 @@ impl MembershipHistory {
     pub(crate) fn voters(&self) -> impl Iterator<Item = NodeId> + '_ {
         let members_of = |configuration: &Configuration| configuration.quorums.members().clone();
         let voter_sets = self.active.iter().map(members_of);
-        let voters: BTreeSet<NodeId> = voter_sets
-            .flat_map(|m| m.iter().collect::<Vec<_>>())
-            .collect();
+        let voters: BTreeSet<NodeId> =
+            voter_sets.flat_map(|m| m.iter().collect::<Vec<_>>()).collect();
         voters.into_iter()
     }
 
@@ -264,10 +246,8 @@ impl MembershipHistory {
 
     /// Whether the initial membership decides the slot after `index`.
     pub(crate) fn is_initial_after(&self, index: Index) -> bool {
-        let membership_in_force = self
-            .memberships
-            .iter()
-            .rfind(|membership| membership.first_slot <= index.next());
+        let membership_in_force =
+            self.memberships.iter().rfind(|membership| membership.first_slot <= index.next());
         membership_in_force.is_some_and(|membership| membership.entry_index == Index::ZERO)
     }
 
@@ -304,20 +284,12 @@ impl MembershipHistory {
         let mut members = Box::new(newest_members.clone());
         members.outgoing.clear();
         if self.is_changing() {
-            let voters = self
-                .memberships
-                .iter()
-                .rev()
-                .flat_map(|membership| &membership.members.voters);
+            let voters =
+                self.memberships.iter().rev().flat_map(|membership| &membership.members.voters);
             for node in self.voters() {
                 let contains_node = |c: &Configuration| c.contains(node);
-                if self.active[..self.active.len() - 1]
-                    .iter()
-                    .any(contains_node)
-                {
-                    members
-                        .outgoing
-                        .extend(voters.clone().find(|m| m.node == node).cloned());
+                if self.active[..self.active.len() - 1].iter().any(contains_node) {
+                    members.outgoing.extend(voters.clone().find(|m| m.node == node).cloned());
                 }
             }
         }
@@ -331,10 +303,8 @@ impl MembershipHistory {
     /// release can read such a list, and derives the same configurations for the slots after
     /// `index`.
     pub(crate) fn as_of(&self, index: Index) -> (Membership, Vec<(Index, Membership)>) {
-        let active_position = self
-            .memberships
-            .iter()
-            .rposition(|membership| membership.first_slot <= index.next());
+        let active_position =
+            self.memberships.iter().rposition(|membership| membership.first_slot <= index.next());
         let active_position = active_position.unwrap_or(0);
         let mut listed_memberships = Vec::new();
         let earlier_memberships = self.memberships[..=active_position].windows(2).map(|pair| {
@@ -346,10 +316,8 @@ impl MembershipHistory {
         listed_memberships.extend(earlier_memberships);
         let current_membership = &self.memberships[active_position];
         if active_position > 0 {
-            listed_memberships.push((
-                current_membership.entry_index,
-                current_membership.members.clone(),
-            ));
+            listed_memberships
+                .push((current_membership.entry_index, current_membership.members.clone()));
         }
         let upcoming_memberships = self.memberships[active_position + 1..].iter();
         let upcoming_memberships =
@@ -364,12 +332,9 @@ impl MembershipHistory {
     /// Called after a snapshot at `index`. Drops the oldest superseded memberships beyond
     /// [`MEMBERSHIPS_RETAINED`].
     pub(crate) fn prune_history(&mut self, index: Index) {
-        let active_position = self
-            .memberships
-            .iter()
-            .rposition(|membership| membership.first_slot <= index.next());
+        let active_position =
+            self.memberships.iter().rposition(|membership| membership.first_slot <= index.next());
         let surplus_count = self.memberships.len().saturating_sub(MEMBERSHIPS_RETAINED);
-        self.memberships
-            .drain(..active_position.unwrap_or(0).min(surplus_count));
+        self.memberships.drain(..active_position.unwrap_or(0).min(surplus_count));
     }
 }

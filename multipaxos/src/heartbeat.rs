@@ -154,9 +154,7 @@ impl HeartbeatState {
         let other_nodes = nodes.iter().filter(|peer| **peer != node);
         let peers = other_nodes.map(|peer| {
             let existing_status = self.peers.iter().find(|status| status.peer == *peer);
-            existing_status
-                .cloned()
-                .unwrap_or(PeerStatus::silent(*peer))
+            existing_status.cloned().unwrap_or(PeerStatus::silent(*peer))
         });
         self.peers = peers.collect();
     }
@@ -172,11 +170,8 @@ impl HeartbeatState {
     /// Marks the peers for which `is_reachable` holds as reachable, and all others as unreachable.
     pub(crate) fn set_reachable(&mut self, is_reachable: impl Fn(NodeId) -> bool) {
         for status in &mut self.peers {
-            status.rounds_ago = if is_reachable(status.peer) {
-                0
-            } else {
-                UNREACHABLE_AFTER_ROUNDS
-            };
+            status.rounds_ago =
+                if is_reachable(status.peer) { 0 } else { UNREACHABLE_AFTER_ROUNDS };
         }
     }
 
@@ -210,9 +205,7 @@ impl HeartbeatState {
     }
 
     fn responsive_peers(&self) -> impl Iterator<Item = &PeerStatus> + '_ {
-        self.peers
-            .iter()
-            .filter(|status| status.rounds_ago < UNREACHABLE_AFTER_ROUNDS)
+        self.peers.iter().filter(|status| status.rounds_ago < UNREACHABLE_AFTER_ROUNDS)
     }
 
     /// The newest leader that a peer reports. Ignores reports that name `node` itself: those peers
@@ -271,9 +264,7 @@ impl HeartbeatState {
     /// Ends a round. Returns whether the candidate has advanced, or may still be receiving a page.
     fn poll_candidate_activity(&mut self, leader_ballot: Ballot) -> bool {
         let (ballot, _) = self.latest_prepare;
-        let is_reachable = self
-            .responsive_peers()
-            .any(|status| status.peer == ballot.node);
+        let is_reachable = self.responsive_peers().any(|status| status.peer == ballot.node);
         self.page_transit_rounds = match is_reachable && leader_ballot < ballot {
             true => self.page_transit_rounds.saturating_sub(1),
             false => 0,
@@ -330,9 +321,8 @@ impl MultiPaxos {
     pub(crate) fn begin_round(&mut self, effects: &mut Effects<Self>) {
         self.heartbeats.round += 1;
         let writes = &mut self.heartbeats.writes;
-        writes.stalled_rounds = writes
-            .stalled_rounds
-            .saturating_add(u8::from(!writes.large_record.is_durable()));
+        writes.stalled_rounds =
+            writes.stalled_rounds.saturating_add(u8::from(!writes.large_record.is_durable()));
         let offers_quiescence = self.offers_quiescence(self.heartbeats.round);
         let round = if offers_quiescence {
             rest::offer(self.heartbeats.round)
@@ -367,11 +357,7 @@ impl MultiPaxos {
         if !accepts_offer {
             self.unquiesce_after_round(from, round, effects);
         }
-        let round = if accepts_offer {
-            rest::acceptance(round)
-        } else {
-            round
-        };
+        let round = if accepts_offer { rest::acceptance(round) } else { round };
         let leader_ballot = match self.role {
             Role::Leader(_) if self.heartbeats.quorum_connected => self.promised,
             Role::Leader(_) => Ballot::ZERO,
@@ -399,10 +385,7 @@ impl MultiPaxos {
         if self.heartbeats.has_peer(node) || self.heartbeats.asks_only_listed_members {
             return;
         }
-        if !self
-            .known_leader()
-            .is_some_and(|leader| self.is_responsive(leader))
-        {
+        if !self.known_leader().is_some_and(|leader| self.is_responsive(leader)) {
             self.heartbeats.unlisted_nodes.insert(node);
         }
     }
@@ -416,10 +399,8 @@ impl MultiPaxos {
         effects: &mut Effects<Self>,
     ) {
         // The first release echoes the round together with the settings bits.
-        let (accepts_quiescence, round) = (
-            rest::is_acceptance(round),
-            settings_check::round_number(round),
-        );
+        let (accepts_quiescence, round) =
+            (rest::is_acceptance(round), settings_check::round_number(round));
         let current_round = self.heartbeats.round;
         let are_ballots_valid = [peer_promise, peer_leader]
             .iter()
@@ -510,10 +491,7 @@ impl MultiPaxos {
     /// Whether `node` has responded recently, or is this node.
     pub(crate) fn is_responsive(&self, node: NodeId) -> bool {
         node == self.config.node
-            || self
-                .heartbeats
-                .responsive_peers()
-                .any(|status| status.peer == node)
+            || self.heartbeats.responsive_peers().any(|status| status.peer == node)
     }
 
     /// Whether `node` knows as chosen all slots that this leader recovered, and all that were
@@ -533,10 +511,8 @@ impl MultiPaxos {
     /// Steps down if no quorum is reachable, or if a peer reports a higher promise and would thus
     /// reject this leader.
     fn reconsider_leading(&mut self, effects: &mut Effects<Self>) {
-        let is_preempted = self
-            .heartbeats
-            .responsive_peers()
-            .any(|status| status.promised > self.promised);
+        let is_preempted =
+            self.heartbeats.responsive_peers().any(|status| status.promised > self.promised);
         if is_preempted || !self.heartbeats.quorum_connected {
             return self.become_follower(effects);
         }
@@ -578,10 +554,7 @@ impl MultiPaxos {
         }
         if !self.heartbeats.campaign_postponed && self.lags_far_behind() {
             // This node would have to catch up first. Give an up-to-date voter the chance to lead.
-            (
-                self.heartbeats.campaign_timer_set,
-                self.heartbeats.campaign_postponed,
-            ) = (true, true);
+            (self.heartbeats.campaign_timer_set, self.heartbeats.campaign_postponed) = (true, true);
             let max_delay = *self.config.options.campaign.end();
             return effects.set_timer(Timer::Campaign, max_delay..=2 * max_delay);
         }
@@ -591,10 +564,7 @@ impl MultiPaxos {
 
     /// Whether a reachable voter's chosen index is more than α ahead of this node's.
     fn lags_far_behind(&self) -> bool {
-        let lag_limit = self
-            .chosen_index
-            .0
-            .saturating_add(self.config.options.alpha);
+        let lag_limit = self.chosen_index.0.saturating_add(self.config.options.alpha);
         let mut responsive_peers = self.heartbeats.responsive_peers();
         responsive_peers.any(|status| {
             status.chosen_index.0 > lag_limit && self.memberships.is_voter(status.peer)
@@ -624,9 +594,8 @@ impl MultiPaxos {
 
     #[cold]
     fn report_leader_change(&mut self, ballot: Ballot, effects: &mut Effects<Self>) {
-        let reported_ballot = self
-            .reported_leader
-            .map_or(Ballot::ZERO, |(reported_ballot, _)| reported_ballot);
+        let reported_ballot =
+            self.reported_leader.map_or(Ballot::ZERO, |(reported_ballot, _)| reported_ballot);
         // Report a leader older than the last reported one as no leader.
         let (epoch, leader) = if ballot < reported_ballot || ballot == Ballot::ZERO {
             (reported_ballot, None)
@@ -637,10 +606,7 @@ impl MultiPaxos {
             return;
         }
         self.reported_leader = Some((epoch, leader));
-        let event = Event::LeaderChanged {
-            epoch: epoch.into(),
-            leader,
-        };
+        let event = Event::LeaderChanged { epoch: epoch.into(), leader };
         // Wait for the disk: the application must not treat a node with a hung disk as the leader.
         match leader {
             Some(leader) if leader == self.config.node => effects.emit(event),

@@ -52,9 +52,7 @@ impl MultiPaxos {
     /// Whether this node may confirm the ballot of `leader`. If not, it asks for the leader's
     /// chosen index, which an idle leader would not send by itself.
     pub(crate) fn may_confirm(&self, leader: NodeId, effects: &mut Effects<Self>) -> bool {
-        let leader_chosen = self
-            .leader_chosen
-            .max(self.heartbeats.highest_reported_chosen(leader));
+        let leader_chosen = self.leader_chosen.max(self.heartbeats.highest_reported_chosen(leader));
         let may_confirm = self.is_known_to_leader(leader_chosen);
         if !may_confirm && self.admitted_at.is_some() {
             effects.send(leader, self.heartbeat_message(self.heartbeats.round));
@@ -70,11 +68,7 @@ impl MultiPaxos {
     pub(crate) fn roster(&self) -> Roster {
         let (index, members) = self.memberships.reported_membership();
         let standing = self.own_disk.map_or(Standing::Initial, |disk| {
-            disk.standing(
-                self.config.node,
-                self.memberships.history(),
-                self.chosen_index,
-            )
+            disk.standing(self.config.node, self.memberships.history(), self.chosen_index)
         });
         let mut roster = Roster::new(index, *members, self.chosen_index, standing);
         roster.leader_commit_index = self.leader_committed();
@@ -90,9 +84,8 @@ impl MultiPaxos {
         self.known_leader()?;
         // A node that does not hear the leader itself catches up from its neighbours.
         let heartbeats = &self.heartbeats;
-        let reported_indexes = heartbeats
-            .peers()
-            .map(|peer| heartbeats.highest_reported_chosen(peer));
+        let reported_indexes =
+            heartbeats.peers().map(|peer| heartbeats.highest_reported_chosen(peer));
         let announced_index = reported_indexes.fold(self.leader_chosen, Index::max);
         let has_reports = heartbeats.peers().any(|peer| self.is_responsive(peer));
         let is_index_known =

@@ -116,9 +116,8 @@ impl MultiPaxosInvariants {
     }
 
     fn voter_range(&self, slot: Index) -> &VoterRange {
-        let next_position = self
-            .voter_ranges
-            .partition_point(|voter_range| voter_range.from <= slot);
+        let next_position =
+            self.voter_ranges.partition_point(|voter_range| voter_range.from <= slot);
         &self.voter_ranges[next_position - 1]
     }
 
@@ -131,14 +130,9 @@ impl MultiPaxosInvariants {
             voter_set.add(&self.members, voter);
         }
         let quorums = group::quorums(voters, &self.options);
-        let position = self
-            .voter_ranges
-            .partition_point(|voter_range| voter_range.from < from_slot);
-        if self
-            .voter_ranges
-            .get(position)
-            .is_none_or(|voter_range| voter_range.from > from_slot)
-        {
+        let position =
+            self.voter_ranges.partition_point(|voter_range| voter_range.from < from_slot);
+        if self.voter_ranges.get(position).is_none_or(|voter_range| voter_range.from > from_slot) {
             let voter_range = VoterRange {
                 entry: entry_index,
                 from: from_slot,
@@ -178,12 +172,8 @@ impl MultiPaxosInvariants {
     ) -> Result<(), Violation> {
         for (index, value_digest) in entry_digests(run) {
             let vote = self.votes.entry((index, ballot));
-            let existing_digest = vote
-                .or_insert(SlotVotes {
-                    value: value_digest,
-                    acceptors: Tally::EMPTY,
-                })
-                .value;
+            let existing_digest =
+                vote.or_insert(SlotVotes { value: value_digest, acceptors: Tally::EMPTY }).value;
             self.check(ONE_VALUE, existing_digest == value_digest, || {
                 format!("slot {index} has two values under ballot {ballot}, one of them at {node}")
             })?;
@@ -194,10 +184,7 @@ impl MultiPaxosInvariants {
     fn record_promise(&mut self, node: NodeId, ballot: Ballot) {
         let promised_ballot = self.promised.entry(node).or_default();
         *promised_ballot = (*promised_ballot).max(ballot);
-        self.promisers
-            .entry(ballot)
-            .or_default()
-            .add(&self.members, node);
+        self.promisers.entry(ballot).or_default().add(&self.members, node);
     }
 
     /// A node never accepts below its promise, even across restarts. A record replayed after a
@@ -228,10 +215,8 @@ impl MultiPaxosInvariants {
         let promisers = self.promisers.get(&ballot).copied().unwrap_or_default();
         for slot in [run.first(), run.last()] {
             let voter_range = self.voter_range(slot);
-            let (promise_count, required_count) = (
-                promisers.common(voter_range.voters),
-                voter_range.phase1_size,
-            );
+            let (promise_count, required_count) =
+                (promisers.common(voter_range.voters), voter_range.phase1_size);
             self.check(QUORUM_PROMISED, promise_count >= required_count, || {
                 format!(
                     "node {node} proposes {slot} under {ballot}, which {promise_count} disks have promised"
@@ -279,16 +264,12 @@ impl MultiPaxosInvariants {
         for member in &members.voters {
             voters.add(&self.members, member.node);
         }
-        let voter_range = self
-            .voter_ranges
-            .iter()
-            .find(|voter_range| voter_range.entry == entry_index);
+        let voter_range =
+            self.voter_ranges.iter().find(|voter_range| voter_range.entry == entry_index);
         // A membership from a snapshot comes with the snapshot's index, not with its entry's.
         let has_same_voters = |voter_range: &VoterRange| voter_range.voters == voters;
-        let is_valid = voter_range.map_or_else(
-            || self.voter_ranges.iter().any(has_same_voters),
-            has_same_voters,
-        );
+        let is_valid = voter_range
+            .map_or_else(|| self.voter_ranges.iter().any(has_same_voters), has_same_voters);
         let is_guess = entry_index == Index::ZERO && self.replaced_nodes.contains(&node);
         self.check(REPORTED_MEMBERS_CHOSEN, is_valid || is_guess, || {
             format!(
@@ -301,10 +282,7 @@ impl MultiPaxosInvariants {
     /// membership from an entry or from a snapshot.
     fn check_same_membership(&mut self, node: NodeId, state: &MultiPaxos) -> Result<(), Violation> {
         // Only the memberships in entries that some node has reported are known here.
-        let last_delivered = self
-            .delivered_values
-            .last_key_value()
-            .map(|(index, _)| *index);
+        let last_delivered = self.delivered_values.last_key_value().map(|(index, _)| *index);
         let version = (state.base_ballot.boot, *state.roster_version);
         if Some(state.chosen_index) > last_delivered
             || self.compared_versions.insert(node, version) == Some(version)
@@ -315,28 +293,18 @@ impl MultiPaxosInvariants {
         }
         let (members_in_force, _) = state.memberships.as_of(state.chosen_index);
         let (_, newest_members) = state.memberships.newest();
-        let last_effective_entry = Index(
-            state
-                .chosen_index
-                .next()
-                .0
-                .saturating_sub(self.options.alpha),
-        );
-        for (index, members) in [
-            (last_effective_entry, &members_in_force),
-            (state.chosen_index, newest_members),
-        ] {
+        let last_effective_entry =
+            Index(state.chosen_index.next().0.saturating_sub(self.options.alpha));
+        for (index, members) in
+            [(last_effective_entry, &members_in_force), (state.chosen_index, newest_members)]
+        {
             let chosen_members = self.memberships.range(..=index).next_back();
             let chosen_members = chosen_members.map(|(_, members)| members.clone());
-            self.check(
-                SAME_MEMBERSHIP,
-                chosen_members.as_ref() == Some(members),
-                || {
-                    format!(
-                        "node {node} has {members:?} at {index}, and the log has {chosen_members:?}"
-                    )
-                },
-            )?;
+            self.check(SAME_MEMBERSHIP, chosen_members.as_ref() == Some(members), || {
+                format!(
+                    "node {node} has {members:?} at {index}, and the log has {chosen_members:?}"
+                )
+            })?;
         }
         Ok(())
     }
@@ -397,14 +365,8 @@ impl Invariants<MultiPaxos> for MultiPaxosInvariants {
 
     fn new(config: &Config) -> Self {
         let initial_members = config.members.nodes();
-        let other_nodes = (1..)
-            .map(NodeId)
-            .filter(|node| !initial_members.contains(node));
-        let members = initial_members
-            .iter()
-            .copied()
-            .chain(other_nodes)
-            .take(Members::MAX);
+        let other_nodes = (1..).map(NodeId).filter(|node| !initial_members.contains(node));
+        let members = initial_members.iter().copied().chain(other_nodes).take(Members::MAX);
         let mut invariants = Self {
             members: Members::new(members).expect("a configuration names voters"),
             options: config.options.clone(),

@@ -100,10 +100,7 @@ impl Leader {
             && self.persisted_index == last_proposed
             && self.has_promise_quorum
             && self.pending_proposals.is_empty()
-            && self
-                .membership_index
-                .max(self.last_recovered)
-                .max(self.fill_through)
+            && self.membership_index.max(self.last_recovered).max(self.fill_through)
                 <= last_proposed
             && self.promises.highest_accepted.last() <= last_proposed
             && self.reads.is_idle()
@@ -130,20 +127,13 @@ impl Leader {
         let accepted_indexes = || {
             let voter_windows = self.windows.iter().filter(|window| window.is_voter);
             let own_durable_index = self.is_voter.then_some(self.persisted_index);
-            own_durable_index
-                .into_iter()
-                .chain(voter_windows.map(|window| window.accepted_through))
+            own_durable_index.into_iter().chain(voter_windows.map(|window| window.accepted_through))
         };
         let has_quorum = |candidate_index: &Index| {
-            accepted_indexes()
-                .filter(|accepted_index| accepted_index >= candidate_index)
-                .count()
+            accepted_indexes().filter(|accepted_index| accepted_index >= candidate_index).count()
                 >= quorum_size
         };
-        accepted_indexes()
-            .filter(has_quorum)
-            .max()
-            .unwrap_or_default()
+        accepted_indexes().filter(has_quorum).max().unwrap_or_default()
     }
 
     /// Splits a batch that is larger than the α window into consecutive parts.
@@ -159,13 +149,11 @@ impl Leader {
             part.push(command);
             if part.count() as u64 == part_slots_max {
                 let part = core::mem::take(&mut part);
-                self.pending_proposals
-                    .push_back(PendingProposal::Commands(token.take(), part));
+                self.pending_proposals.push_back(PendingProposal::Commands(token.take(), part));
             }
         }
         if !part.is_empty() {
-            self.pending_proposals
-                .push_back(PendingProposal::Commands(token.take(), part));
+            self.pending_proposals.push_back(PendingProposal::Commands(token.take(), part));
         }
     }
 }
@@ -181,10 +169,8 @@ impl MultiPaxos {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        let (first, last_reported) = (
-            leader.last_proposed.next(),
-            leader.promises.highest_accepted.last(),
-        );
+        let (first, last_reported) =
+            (leader.last_proposed.next(), leader.promises.highest_accepted.last());
         leader.last_recovered = leader.last_recovered.max(last_reported);
         let last = last_reported.min(slot_limit);
         let mut reported_runs = Vec::new();
@@ -231,10 +217,7 @@ impl MultiPaxos {
 
     /// A planted bug.
     fn plant_commands_in_holes(&self, recovered_runs: &mut [Run]) {
-        for run in recovered_runs
-            .iter_mut()
-            .filter(|r| r.kind() == EntryKind::Noop)
-        {
+        for run in recovered_runs.iter_mut().filter(|r| r.kind() == EntryKind::Noop) {
             if run.epoch() == self.promised.into() {
                 let mut commands = Commands::default();
                 (0..run.count()).for_each(|_| commands.push(b"a new command"));
@@ -270,9 +253,7 @@ impl MultiPaxos {
         leader.unchosen_bytes += payload_bytes;
         let batch_slots_max = self.config.0.options.alpha - 1;
         if commands.count() as u64 <= batch_slots_max {
-            leader
-                .pending_proposals
-                .push_back(PendingProposal::Commands(token, commands));
+            leader.pending_proposals.push_back(PendingProposal::Commands(token, commands));
         } else {
             leader.propose_parts(token, &commands, batch_slots_max);
         }
@@ -293,12 +274,8 @@ impl MultiPaxos {
             return;
         };
         let ballot = self.promised;
-        let lsn = effects.persist(Record::Accepted {
-            ballot,
-            run: run.clone(),
-        });
-        self.wal_marks
-            .record_write(lsn, run.last(), run.payload_bytes());
+        let lsn = effects.persist(Record::Accepted { ballot, run: run.clone() });
+        self.wal_marks.record_write(lsn, run.last(), run.payload_bytes());
         leader.last_proposed = run.last();
         leader.unsynced.push(lsn, run.last());
         if run.kind() == EntryKind::Membership {
@@ -332,9 +309,7 @@ impl MultiPaxos {
         let Role::Leader(leader) = &self.role else {
             return false;
         };
-        let fill_target = leader
-            .fill_through
-            .max(leader.promises.highest_accepted.last());
+        let fill_target = leader.fill_through.max(leader.promises.highest_accepted.last());
         fill_target > leader.last_proposed || !leader.pending_proposals.is_empty()
     }
 
@@ -364,11 +339,7 @@ impl MultiPaxos {
                 // The event reports only the leader's in-memory state, so it need not wait for the
                 // write.
                 effects.emit_early(
-                    Event::Appended {
-                        token,
-                        first: first_slot,
-                        epoch,
-                    },
+                    Event::Appended { token, first: first_slot, epoch },
                     Early::Authority(self.promise_record.lsn()),
                 );
             }
@@ -382,22 +353,15 @@ impl MultiPaxos {
         // A batch that exceeds the slots left to this leader never gets slots, and must not block
         // the no-ops.
         let next_proposal_fits =
-            leader
-                .pending_proposals
-                .front()
-                .is_some_and(|front| match front {
-                    PendingProposal::Commands(_, commands) => {
-                        last_slot.0 + commands.count() as u64 <= leader.last_allowed.0
-                    }
-                    PendingProposal::Members(..) => true,
-                });
+            leader.pending_proposals.front().is_some_and(|front| match front {
+                PendingProposal::Commands(_, commands) => {
+                    last_slot.0 + commands.count() as u64 <= leader.last_allowed.0
+                }
+                PendingProposal::Members(..) => true,
+            });
         let needs_noops = leader.fill_through > last_slot && !next_proposal_fits;
         if !batch.is_empty() {
-            let position = Place {
-                first: first_slot,
-                epoch,
-                ..Place::default()
-            };
+            let position = Place { first: first_slot, epoch, ..Place::default() };
             self.accept_locally(batch.place(position), effects);
         }
         if (next_proposal_fits || needs_noops) && last_slot < slot_limit {
@@ -449,11 +413,7 @@ impl MultiPaxos {
         if !core::mem::take(&mut leader.match_advanced) {
             return;
         }
-        let quorum_size = self
-            .memberships
-            .current_configuration()
-            .quorums
-            .phase2_size();
+        let quorum_size = self.memberships.current_configuration().quorums.phase2_size();
         // These voters decide only the slots up to the next membership change.
         let quorum_index = leader
             .quorum_accepted_index(quorum_size)
@@ -463,10 +423,9 @@ impl MultiPaxos {
             return self.serve_reads(effects);
         }
         let mut chosen_bytes = 0;
-        self.slots
-            .for_each_run(self.chosen_index.next(), quorum_index, |_, run| {
-                chosen_bytes += run.payload_bytes();
-            });
+        self.slots.for_each_run(self.chosen_index.next(), quorum_index, |_, run| {
+            chosen_bytes += run.payload_bytes();
+        });
         leader.unchosen_bytes = leader.unchosen_bytes.saturating_sub(chosen_bytes);
         self.mark_chosen_through(quorum_index);
         if self.membership_changed {
@@ -495,18 +454,12 @@ impl MultiPaxos {
                 options.inflight_accepts_max,
                 options.inflight_bytes_max,
             ) {
-                let Some(run) = self
-                    .slots
-                    .gather(first_slot, last_slot, options.append_bytes_max)
+                let Some(run) = self.slots.gather(first_slot, last_slot, options.append_bytes_max)
                 else {
                     break;
                 };
                 window.on_sent(run.first(), run.last(), run.payload_bytes());
-                let message = Message::Accept {
-                    ballot,
-                    run,
-                    chosen: chosen_index,
-                };
+                let message = Message::Accept { ballot, run, chosen: chosen_index };
                 // An accept depends on the leader's durable promise, not on its own acceptance,
                 // which counts toward the quorum only after its sync.
                 if options.parallel_write {
@@ -525,10 +478,7 @@ impl MultiPaxos {
             {
                 // No accept piggybacks the new chosen index, so send it separately.
                 window.announced_chosen = Some(chosen_index);
-                let message = Message::Decide {
-                    ballot,
-                    chosen: chosen_index,
-                };
+                let message = Message::Decide { ballot, chosen: chosen_index };
                 effects.send_early(window.peer, message, Early::Authority(promise_lsn));
             }
         }

@@ -95,9 +95,7 @@ impl Lease {
     /// Records that a quorum of every active configuration has granted `round`. After a
     /// reconfiguration, that may be an earlier round than before.
     pub(crate) fn grant(&mut self, round: u64) {
-        self.latest_grant = self
-            .latest_grant
-            .filter(|(granted_round, _)| *granted_round <= round);
+        self.latest_grant = self.latest_grant.filter(|(granted_round, _)| *granted_round <= round);
         while let Some(oldest_round) = self.round_starts.front().copied()
             && oldest_round.0 <= round
         {
@@ -107,10 +105,7 @@ impl Lease {
     }
 
     pub(crate) fn give_up(&mut self) {
-        *self = Self {
-            is_released: true,
-            ..Self::default()
-        };
+        *self = Self { is_released: true, ..Self::default() };
     }
 
     pub(crate) fn is_valid(&self, now: Time, trusted_duration: Option<Duration>) -> bool {

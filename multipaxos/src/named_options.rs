@@ -24,9 +24,7 @@ pub(crate) fn all() -> Vec<Named> {
             options.parallel_write = value == "on"
         }),
         Named::number("alpha", |options, value| options.alpha = value as u64),
-        Named::bytes("append_bytes_max", |options, value| {
-            options.append_bytes_max = value
-        }),
+        Named::bytes("append_bytes_max", |options, value| options.append_bytes_max = value),
         Named::number("inflight_accepts_max", |options, value| {
             options.inflight_accepts_max = value
         }),

@@ -190,11 +190,7 @@ impl MultiPaxos {
             return;
         }
         match message {
-            Message::Prepare {
-                ballot,
-                after,
-                released: released_ballot,
-            } => {
+            Message::Prepare { ballot, after, released: released_ballot } => {
                 if self.admitted_at.is_some() && self.may_promise(now, ballot, released_ballot) {
                     self.on_prepare(from, ballot, after, effects);
                 }
@@ -204,39 +200,24 @@ impl MultiPaxos {
                 self.on_trimmed(from, ballot, through, effects);
             }
             Message::Reject { ballot, promised } => self.on_reject(ballot, promised, effects),
-            Message::Accept {
-                ballot,
-                run,
-                chosen,
-            } => self.on_accept(from, ballot, run, chosen, effects),
-            Message::Accepted {
-                ballot,
-                first,
-                last,
-            } => self.on_accepted(from, ballot, first, last),
+            Message::Accept { ballot, run, chosen } => {
+                self.on_accept(from, ballot, run, chosen, effects)
+            }
+            Message::Accepted { ballot, first, last } => {
+                self.on_accepted(from, ballot, first, last)
+            }
             Message::Decide { ballot, chosen } => self.on_decide(from, ballot, chosen, effects),
-            Message::Confirm {
-                ballot,
-                round,
-                lease: lease_nanos,
-            } => {
+            Message::Confirm { ballot, round, lease: lease_nanos } => {
                 self.on_confirm(now, from, (ballot, round, lease_nanos), effects);
             }
-            Message::Confirmed {
-                ballot,
-                round,
-                granted: is_lease_granted,
-            } => {
+            Message::Confirmed { ballot, round, granted: is_lease_granted } => {
                 self.on_confirmed(from, (ballot, round, is_lease_granted), effects);
             }
             Message::Succeed { ballot } => self.on_succeed(now, from, ballot, effects),
             Message::Heartbeat { round } => self.on_heartbeat(from, round, effects),
-            Message::Alive {
-                round,
-                promised,
-                leader,
-                chosen,
-            } => self.on_alive(from, round, (promised, leader), chosen, effects),
+            Message::Alive { round, promised, leader, chosen } => {
+                self.on_alive(from, round, (promised, leader), chosen, effects)
+            }
             Message::Fetch { after, through } => self.on_fetch(from, after, through, effects),
             Message::Learn { runs, chosen } => self.on_learn(from, runs, chosen, effects),
             Message::SnapshotSent { through } => self.on_snapshot_sent(through),

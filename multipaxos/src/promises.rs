@@ -51,12 +51,8 @@ impl Promises {
         node: NodeId,
         chosen_index: Index,
     ) {
-        let voters: Vec<NodeId> = memberships
-            .voters()
-            .filter(|voter| *voter != node)
-            .collect();
-        self.acceptors
-            .retain(|acceptor| voters.contains(&acceptor.peer));
+        let voters: Vec<NodeId> = memberships.voters().filter(|voter| *voter != node).collect();
+        self.acceptors.retain(|acceptor| voters.contains(&acceptor.peer));
         for peer in voters {
             if self.acceptors.iter().all(|acceptor| acceptor.peer != peer) {
                 self.acceptors.push(AcceptorPromise {
@@ -72,16 +68,12 @@ impl Promises {
     /// membership changes, because a node may have returned with a new disk that has promised
     /// nothing.
     pub(crate) fn keep_only(&mut self, latest_sender: Option<NodeId>) {
-        self.acceptors
-            .retain(|acceptor| Some(acceptor.peer) == latest_sender);
+        self.acceptors.retain(|acceptor| Some(acceptor.peer) == latest_sender);
     }
 
     /// The nodes whose promises are incomplete, with the last slot that each has reported.
     pub(crate) fn incomplete_acceptors(&self) -> impl Iterator<Item = (NodeId, Index)> + '_ {
-        let incomplete_acceptors = self
-            .acceptors
-            .iter()
-            .filter(|acceptor| !acceptor.is_complete);
+        let incomplete_acceptors = self.acceptors.iter().filter(|acceptor| !acceptor.is_complete);
         incomplete_acceptors.map(|acceptor| (acceptor.peer, acceptor.reported_through))
     }
 
@@ -92,10 +84,7 @@ impl Promises {
         memberships: &MembershipHistory,
         own_promise: Option<NodeId>,
     ) -> bool {
-        memberships
-            .active()
-            .iter()
-            .all(|c| self.is_quorum(c, own_promise))
+        memberships.active().iter().all(|c| self.is_quorum(c, own_promise))
     }
 
     pub(crate) fn is_quorum(
@@ -118,10 +107,7 @@ impl Promises {
         page: &Page,
         chosen_index: Index,
     ) -> Option<PageOutcome> {
-        let acceptor = self
-            .acceptors
-            .iter_mut()
-            .find(|acceptor| acceptor.peer == from)?;
+        let acceptor = self.acceptors.iter_mut().find(|acceptor| acceptor.peer == from)?;
         if page.through < acceptor.reported_through
             || page.after > acceptor.reported_through.max(chosen_index)
         {
@@ -145,12 +131,9 @@ impl Promises {
     pub(crate) fn merge(&mut self, page: &Page, first_slot: Index, own_ballot: Ballot) {
         for (ballot, run) in &page.accepted {
             let first_unchosen = page.chosen.min(run.last()).next().max(first_slot);
-            let chosen_part = run
-                .cut(first_slot..first_unchosen)
-                .map(|run| (own_ballot, run));
-            let unchosen_part = run
-                .cut(first_unchosen..run.last().next())
-                .map(|run| (*ballot, run));
+            let chosen_part = run.cut(first_slot..first_unchosen).map(|run| (own_ballot, run));
+            let unchosen_part =
+                run.cut(first_unchosen..run.last().next()).map(|run| (*ballot, run));
             for (ballot, run) in chosen_part.into_iter().chain(unchosen_part) {
                 self.highest_accepted.put_higher(ballot, &run);
             }

@@ -123,9 +123,7 @@ impl MultiPaxos {
 
     /// Called at the start of a heartbeat round. Returns whether its heartbeats offer to quiesce.
     pub(crate) fn offers_quiescence(&mut self, round: u64) -> bool {
-        let Some(idle_rounds) = self
-            .quiesce_after_rounds
-            .filter(|_| self.config.options.elections)
+        let Some(idle_rounds) = self.quiesce_after_rounds.filter(|_| self.config.options.elections)
         else {
             return false;
         };
@@ -149,9 +147,7 @@ impl MultiPaxos {
         let accepts_offer = |window: &Window| quiescence.counts(window.accepted_quiesce_round);
         let has_accepted = |node| windows.iter().any(|w| w.peer == node && accepts_offer(w));
         let mut configurations = self.memberships.active().iter();
-        let all_accept = windows
-            .iter()
-            .all(|w| accepts_offer(w) || self.is_unresponsive(w))
+        let all_accept = windows.iter().all(|w| accepts_offer(w) || self.is_unresponsive(w))
             && configurations.all(|configuration| {
                 configuration.can_decide(|node| node == self.config.node || has_accepted(node))
             });
@@ -225,13 +221,11 @@ impl MultiPaxos {
             && self.leader_ballot == self.promised
             && self.leader_ballot.node == from;
         // Only unchosen slots of the current ballot matter. Those of earlier ballots are obsolete.
-        let is_up_to_date = self
-            .slots
-            .first_slot_with_ballot(self.promised, self.chosen_index.next())
-            .is_none()
-            && self.leader_chosen <= self.chosen_index
-            && self.peer_ahead.0 <= self.chosen_index
-            && self.pending_ack.is_none();
+        let is_up_to_date =
+            self.slots.first_slot_with_ballot(self.promised, self.chosen_index.next()).is_none()
+                && self.leader_chosen <= self.chosen_index
+                && self.peer_ahead.0 <= self.chosen_index
+                && self.pending_ack.is_none();
         if self.quiesce_after_rounds.is_none() || !follows_sender || !is_up_to_date {
             return false;
         }
@@ -255,9 +249,7 @@ impl MultiPaxos {
         effects: &mut Effects<Self>,
     ) {
         if self.leader_ballot.node == from
-            && self
-                .quiesced_round
-                .is_some_and(|accepted_round| round > accepted_round)
+            && self.quiesced_round.is_some_and(|accepted_round| round > accepted_round)
         {
             self.wake_follower(effects);
         }

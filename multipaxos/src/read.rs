@@ -40,10 +40,7 @@ pub(crate) struct Reads {
 
 impl Reads {
     pub(crate) fn take_all(&mut self) -> Vec<Token> {
-        self.pending_reads
-            .drain(..)
-            .map(|read| read.token)
-            .collect()
+        self.pending_reads.drain(..).map(|read| read.token).collect()
     }
 
     pub(crate) fn cancel(&mut self, token: Token) {
@@ -68,10 +65,7 @@ impl Reads {
     #[inline]
     fn begin_round(&mut self, renews_lease: bool) -> Option<u64> {
         let must_repeat = core::mem::take(&mut self.must_repeat);
-        let has_new_reads = self
-            .pending_reads
-            .back()
-            .is_some_and(|read| read.round.is_none());
+        let has_new_reads = self.pending_reads.back().is_some_and(|read| read.round.is_none());
         if !has_new_reads && !must_repeat && !renews_lease {
             return None;
         }
@@ -104,30 +98,20 @@ impl MultiPaxos {
         let (leader_hint, index) = (self.known_leader(), self.chosen_index);
         let trusted_duration = self.config.options.lease_trusted();
         let Role::Leader(leader) = &mut self.role else {
-            return reject(
-                Some(token),
-                Reason::NotLeader { hint: leader_hint },
-                effects,
-            );
+            return reject(Some(token), Reason::NotLeader { hint: leader_hint }, effects);
         };
         if leader.has_finished_recovery(index) && leader.lease.is_valid(now, trusted_duration) {
             let ready_event = Event::ReadReady { token, index };
             return effects.emit_early(ready_event, Early::LeaseHolds);
         }
-        leader
-            .reads
-            .pending_reads
-            .push_back(PendingRead { token, round: None });
+        leader.reads.pending_reads.push_back(PendingRead { token, round: None });
     }
 
     /// Starts one `Confirm` round for all reads of a batch.
     #[inline]
     pub(crate) fn start_confirm_round(&mut self, now: Time, effects: &mut Effects<Self>) {
-        let (ballot, promise_lsn, lease_nanos) = (
-            self.promised,
-            self.promise_record.lsn(),
-            self.requested_lease_nanos(),
-        );
+        let (ballot, promise_lsn, lease_nanos) =
+            (self.promised, self.promise_record.lsn(), self.requested_lease_nanos());
         let trusted_duration = self.config.options.lease_trusted();
         let Role::Leader(leader) = &mut self.role else {
             return;
@@ -139,11 +123,7 @@ impl MultiPaxos {
         let requests_lease = leader.lease.begin_round(round, now, trusted_duration);
         let lease_nanos = if requests_lease { lease_nanos } else { 0 };
         for window in &leader.windows {
-            let message = Message::Confirm {
-                ballot,
-                round,
-                lease: lease_nanos,
-            };
+            let message = Message::Confirm { ballot, round, lease: lease_nanos };
             effects.send_early(window.peer, message, Early::Authority(promise_lsn));
         }
         self.confirm_reads(effects);
@@ -183,11 +163,8 @@ impl MultiPaxos {
         // new leader needs promises from those configurations.
         let quorum_round = |round_of: fn(&Window) -> u64| {
             let rounds = self.memberships.active().iter().map(|configuration| {
-                let voter_round = |window: &Window| {
-                    configuration
-                        .contains(window.peer)
-                        .then(|| round_of(window))
-                };
+                let voter_round =
+                    |window: &Window| configuration.contains(window.peer).then(|| round_of(window));
                 let peer_rounds = leader.windows.iter().filter_map(voter_round);
                 let own_round = configuration.contains(node).then_some(own_round);
                 highest_quorum_round(
@@ -197,10 +174,8 @@ impl MultiPaxos {
             });
             rounds.min().unwrap_or(0)
         };
-        let (confirmed_round, granted_round) = (
-            quorum_round(|w| w.confirmed_round),
-            quorum_round(|w| w.granted_round),
-        );
+        let (confirmed_round, granted_round) =
+            (quorum_round(|w| w.confirmed_round), quorum_round(|w| w.granted_round));
         leader.reads.confirmed_round = confirmed_round;
         leader.lease.grant(granted_round);
         self.serve_reads(effects);
@@ -217,9 +192,7 @@ impl MultiPaxos {
         }
         let reads = &mut leader.reads;
         while let Some(read) = reads.pending_reads.front()
-            && read
-                .round
-                .is_some_and(|round| round <= reads.confirmed_round)
+            && read.round.is_some_and(|round| round <= reads.confirmed_round)
         {
             // Read at the current `chosen_index`. The oldest configuration that was asked may no longer
             // be active, but then all its slots are chosen.

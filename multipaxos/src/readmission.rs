@@ -59,27 +59,17 @@ impl MultiPaxos {
         }
         let forgotten_through = self.memberships.forgotten_through();
         let initial_members = forgotten_through.map(|last_slot| (&self.config.members, last_slot));
-        for (members, last_slot) in self
-            .memberships
-            .earlier_memberships()
-            .chain(initial_members)
-        {
+        for (members, last_slot) in self.memberships.earlier_memberships().chain(initial_members) {
             let voters = voter_ids(members);
-            if voters
-                .iter()
-                .all(|v| current_nodes.contains(v) || !next_nodes.contains(v))
-            {
+            if voters.iter().all(|v| current_nodes.contains(v) || !next_nodes.contains(v)) {
                 continue;
             }
             let uninformed_nodes =
                 &self.uninformed_nodes(&current_nodes, &next_nodes, last_slot) & &voters;
             if uninformed_nodes.len() >= self.smaller_quorum_size(&voters) {
                 let lagging_node = uninformed_nodes.intersection(&current_nodes).next();
-                return Err(
-                    lagging_node.map_or(Reason::Impossible, |node| Reason::TooFarBehind {
-                        node: *node,
-                    }),
-                );
+                return Err(lagging_node
+                    .map_or(Reason::Impossible, |node| Reason::TooFarBehind { node: *node }));
             }
         }
         let Some(last_slot) = forgotten_through else {
@@ -88,12 +78,10 @@ impl MultiPaxos {
         let uninformed_nodes = self.uninformed_nodes(&current_nodes, &next_nodes, last_slot);
         let voters = &uninformed_nodes | &voter_ids(self.memberships.newest().1);
         let known_memberships = self.memberships.history().map(|(_, members)| members);
-        let is_readmission = known_memberships
-            .chain([&self.config.members])
-            .any(|members| {
-                let mut added_nodes = next_nodes.difference(&current_nodes);
-                added_nodes.any(|node| members.find(*node).is_some())
-            });
+        let is_readmission = known_memberships.chain([&self.config.members]).any(|members| {
+            let mut added_nodes = next_nodes.difference(&current_nodes);
+            added_nodes.any(|node| members.find(*node).is_some())
+        });
         // If all of them are blank, they are most likely new nodes, which a single-node group may
         // add together.
         match uninformed_nodes.intersection(&current_nodes).next() {

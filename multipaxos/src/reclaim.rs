@@ -57,9 +57,7 @@ impl WalMarks {
                 self.marks.push_back((lsn, last_slot));
                 if self.marks.len() > MARKS_MAX {
                     let pairs = self.marks.make_contiguous().chunks(2);
-                    self.marks = pairs
-                        .map(|pair| (pair[0].0, pair[pair.len() - 1].1))
-                        .collect();
+                    self.marks = pairs.map(|pair| (pair[0].0, pair[pair.len() - 1].1)).collect();
                 }
             }
         }
@@ -73,11 +71,7 @@ impl WalMarks {
 
     /// A lower bound on the records that hold slots beyond `base_slot`. `None` if there are none.
     fn oldest_needed_lsn(&mut self, base_slot: Index) -> Option<Lsn> {
-        while self
-            .marks
-            .pop_front_if(|(_, last_slot)| *last_slot <= base_slot)
-            .is_some()
-        {}
+        while self.marks.pop_front_if(|(_, last_slot)| *last_slot <= base_slot).is_some() {}
         self.marks.front().map(|(lsn, _)| *lsn)
     }
 }
@@ -88,9 +82,8 @@ impl MultiPaxos {
     pub(crate) fn on_reclaim(&mut self, before_lsn: Lsn, effects: &mut Effects<Self>) {
         self.trim_through(self.wal_marks.last_slot_before(before_lsn));
         let oldest_needed_lsn = self.wal_marks.oldest_needed_lsn(self.slots.base());
-        let before_lsn = oldest_needed_lsn.map_or(before_lsn, |oldest_needed_lsn| {
-            oldest_needed_lsn.min(before_lsn)
-        });
+        let before_lsn = oldest_needed_lsn
+            .map_or(before_lsn, |oldest_needed_lsn| oldest_needed_lsn.min(before_lsn));
         if before_lsn <= self.wal_marks.released_before {
             return;
         }
@@ -98,14 +91,10 @@ impl MultiPaxos {
         // Lazy writes are enough: the old records are kept until the new ones are durable. These
         // are small, so rewrite them even if their old copies are not being released.
         if let Some(manifest) = &self.snapshot {
-            effects.persist_lazily(Record::Snapshot {
-                manifest: manifest.clone(),
-            });
+            effects.persist_lazily(Record::Snapshot { manifest: manifest.clone() });
         }
         if self.promised != Ballot::ZERO {
-            effects.persist_lazily(Record::Promised {
-                ballot: self.promised,
-            });
+            effects.persist_lazily(Record::Promised { ballot: self.promised });
         }
         self.record_chosen(effects);
         effects.release(before_lsn);
@@ -134,10 +123,7 @@ mod tests {
                     && oldest_lsn + 2 * MARK_INTERVAL_SLOTS > first_needed_record),
                 "{slots_per_record} slots a record: {oldest_lsn:?}"
             );
-            assert_eq!(
-                marks.oldest_needed_lsn(Index(2_000 * slots_per_record)),
-                None
-            );
+            assert_eq!(marks.oldest_needed_lsn(Index(2_000 * slots_per_record)), None);
         }
     }
 

@@ -32,11 +32,10 @@ impl MultiPaxos {
         self.chosen_index = chosen_index;
         let (memberships, options) = (&mut self.memberships, &self.config.0.options);
         let mut has_changed = false;
-        self.slots
-            .for_each_membership(first_slot, chosen_index, |entry_index, members| {
-                Arc::make_mut(memberships).record_membership(entry_index, members, options);
-                has_changed = true;
-            });
+        self.slots.for_each_membership(first_slot, chosen_index, |entry_index, members| {
+            Arc::make_mut(memberships).record_membership(entry_index, members, options);
+            has_changed = true;
+        });
         if has_changed {
             // Announce the new membership even if the previous change has not settled.
             (self.membership_changed, self.handover_index) = (true, None);
@@ -50,12 +49,7 @@ impl MultiPaxos {
     /// Switches to the next configuration after the current one has decided its last slot.
     #[cold]
     fn end_configuration(&mut self) {
-        let former_voters = self
-            .memberships
-            .current_configuration()
-            .quorums
-            .members()
-            .clone();
+        let former_voters = self.memberships.current_configuration().quorums.members().clone();
         Arc::make_mut(&mut self.memberships).retire_configurations(self.chosen_index);
         (self.membership_changed, self.configuration_ended) = (true, true);
         self.update_admission();
@@ -119,8 +113,7 @@ impl MultiPaxos {
         let nodes = self.memberships.nodes();
         self.heartbeats.sync_members(&nodes, self.config.node);
         // A transfer to a removed node would pin slots and keep the group from quiescing.
-        self.snapshot_transfers
-            .retain(|transfer| nodes.contains(&transfer.to));
+        self.snapshot_transfers.retain(|transfer| nodes.contains(&transfer.to));
         self.sync_acceptors();
         self.send_prepares(effects);
         if self.handover_index.is_some() && !self.memberships.is_changing() {
@@ -142,9 +135,7 @@ impl MultiPaxos {
                 promises.sync_members(&self.memberships, node, chosen_index)
             }
             Role::Leader(leader) => {
-                leader
-                    .promises
-                    .sync_members(&self.memberships, node, chosen_index);
+                leader.promises.sync_members(&self.memberships, node, chosen_index);
                 leader.windows.retain(|window| nodes.contains(&window.peer));
                 for peer in nodes.into_iter().filter(|peer| *peer != node) {
                     if leader.window(peer).is_none() {
@@ -169,17 +160,14 @@ impl MultiPaxos {
             window.is_voter = next_configuration.contains(window.peer);
         }
         leader.is_voter = next_configuration.contains(node);
-        leader.has_promise_quorum = leader
-            .promises
-            .has_all_quorums(&self.memberships, Some(node))
+        leader.has_promise_quorum = leader.promises.has_all_quorums(&self.memberships, Some(node))
             || planted!(self.config.options, NewGroupNotAsked);
         leader.last_allowed = self.memberships.last_slot_as_voter(node);
         if !leader.has_promise_quorum {
             let lacks_quorum = |c: &&Configuration| !leader.promises.is_quorum(c, Some(node));
             let first_without_quorum = self.memberships.active().iter().find(lacks_quorum);
-            let slot_limit = first_without_quorum.map_or(Index::ZERO, |configuration| {
-                configuration.first_slot.previous()
-            });
+            let slot_limit = first_without_quorum
+                .map_or(Index::ZERO, |configuration| configuration.first_slot.previous());
             leader.last_allowed = leader.last_allowed.min(slot_limit);
         }
         leader.fill_through = self.memberships.fill_through();
@@ -224,13 +212,9 @@ impl MultiPaxos {
             });
         }
         if self.memberships.is_changing() || leader.transfer.is_some() {
-            return Err(Reason::ChangePending {
-                index: newest_membership.0,
-            });
+            return Err(Reason::ChangePending { index: newest_membership.0 });
         }
-        let next_members = newest_membership
-            .1
-            .changed(changes, |node| self.is_promotable(node))?;
+        let next_members = newest_membership.1.changed(changes, |node| self.is_promotable(node))?;
         self.check_added_nodes(&next_members)?;
         match self.blocking_voter(&next_members) {
             Some(node) => Err(Reason::TooFarBehind { node }),
@@ -247,10 +231,8 @@ impl MultiPaxos {
     fn blocking_voter(&self, next_members: &Membership) -> Option<NodeId> {
         let (options, voters) = (&self.config.options, &next_members.voters);
         let current_voters = &self.memberships.newest().1.voters;
-        let has_same_voters = voters
-            .iter()
-            .map(|m| m.node)
-            .eq(current_voters.iter().map(|m| m.node));
+        let has_same_voters =
+            voters.iter().map(|m| m.node).eq(current_voters.iter().map(|m| m.node));
         // Without elections there are no heartbeats, so reachability is unknown.
         if has_same_voters || !options.elections {
             return None;

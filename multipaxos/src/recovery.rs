@@ -65,8 +65,7 @@ impl Recovery {
         if let Record::Accepted { run, .. } | Record::Kept { run, .. } | Record::Learned { run } =
             &record
         {
-            self.marks
-                .record_write(lsn, run.last(), run.payload_bytes());
+            self.marks.record_write(lsn, run.last(), run.payload_bytes());
         }
         match record {
             Record::Promised { ballot } => self.replay_promise(lsn, ballot)?,
@@ -148,20 +147,19 @@ impl Recovery {
         if first_slot > self.deferred_through {
             return;
         }
-        self.deferred_evidence
-            .retain_mut(|evidence| match evidence {
-                ChosenEvidence::Learned(run, _) => match run.cut(run.first()..first_slot) {
-                    Some(prefix) => {
-                        *run = prefix;
-                        true
-                    }
-                    None => false,
-                },
-                ChosenEvidence::Chosen(through) => {
-                    *through = first_slot.previous().min(*through);
+        self.deferred_evidence.retain_mut(|evidence| match evidence {
+            ChosenEvidence::Learned(run, _) => match run.cut(run.first()..first_slot) {
+                Some(prefix) => {
+                    *run = prefix;
                     true
                 }
-            });
+                None => false,
+            },
+            ChosenEvidence::Chosen(through) => {
+                *through = first_slot.previous().min(*through);
+                true
+            }
+        });
     }
 
     /// Stores accepted entries, except in chosen slots.
@@ -206,11 +204,7 @@ impl Recovery {
         let chosen_index = self.chosen_index.max(base_slot);
         let memberships = self.rebuild_memberships(chosen_index);
         MultiPaxos {
-            base_ballot: Ballot {
-                round: 0,
-                node: self.config.node,
-                boot: self.boot,
-            },
+            base_ballot: Ballot { round: 0, node: self.config.node, boot: self.boot },
             heartbeats: HeartbeatState::new(&memberships, self.config.node),
             config: IgnoredInEq(self.config),
             promised: self.promised,

@@ -57,13 +57,12 @@ impl MultiPaxos {
         let awaits_overwrite = !self.overwrite_record.is_durable();
         // Stops at an evicted entry. The driver reads it back when the application has capacity.
         self.delivered_index =
-            self.slots
-                .deliver(self.delivered_index.next(), self.chosen_index, |run| {
-                    match awaits_overwrite {
-                        true => effects.emit(Event::Committed(run)),
-                        false => effects.emit_early(Event::Committed(run), Early::QuorumHolds),
-                    }
-                });
+            self.slots.deliver(self.delivered_index.next(), self.chosen_index, |run| {
+                match awaits_overwrite {
+                    true => effects.emit(Event::Committed(run)),
+                    false => effects.emit_early(Event::Committed(run), Early::QuorumHolds),
+                }
+            });
         if self.chosen_index.0 - self.chosen_recorded.0 >= RECORD_CHOSEN_INTERVAL_SLOTS {
             self.record_chosen(effects);
         }
@@ -97,10 +96,7 @@ impl MultiPaxos {
         }
         // Do not fetch from a leader that this node cannot hear.
         let is_leader_reachable = !self.config.options.elections
-            || self
-                .heartbeats
-                .recent_chosen_index(self.promised.node)
-                .is_some();
+            || self.heartbeats.recent_chosen_index(self.promised.node).is_some();
         let backoff = &mut self.catch_up.backoff;
         if self.leader_chosen > self.chosen_index && is_leader_reachable {
             // The leader sends its chosen index after the accepts, so the missing slots will not
@@ -144,9 +140,7 @@ impl MultiPaxos {
         let after = self.chosen_index;
         // Fetch only the gap: later slots accepted under the leader's ballot need not be resent.
         let gap_end = if known_chosen <= self.leader_chosen {
-            let first_accepted = self
-                .slots
-                .first_slot_with_ballot(self.promised, after.next());
+            let first_accepted = self.slots.first_slot_with_ballot(self.promised, after.next());
             first_accepted.map_or(known_chosen, Index::previous)
         } else {
             known_chosen
@@ -252,8 +246,7 @@ impl MultiPaxos {
         } else {
             effects.persist_lazily(record)
         };
-        self.wal_marks
-            .record_write(lsn, last_slot, run.payload_bytes());
+        self.wal_marks.record_write(lsn, last_slot, run.payload_bytes());
         self.slots.put_written(run.epoch().ballot(), run, lsn);
         self.chosen_recorded = last_slot;
         self.mark_chosen_through(last_slot);

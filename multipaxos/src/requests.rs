@@ -22,13 +22,10 @@ impl Leader {
     /// transfers continue without their token.
     pub(crate) fn cancel(&mut self, token: Token) {
         self.reads.cancel(token);
-        let proposal_tokens = self
-            .pending_proposals
-            .iter_mut()
-            .map(|proposal| match proposal {
-                PendingProposal::Commands(pending_token, _)
-                | PendingProposal::Members(pending_token, _) => pending_token,
-            });
+        let proposal_tokens = self.pending_proposals.iter_mut().map(|proposal| match proposal {
+            PendingProposal::Commands(pending_token, _)
+            | PendingProposal::Members(pending_token, _) => pending_token,
+        });
         let transfer_token = self.transfer.iter_mut().map(|transfer| &mut transfer.token);
         for pending_token in proposal_tokens.chain(transfer_token) {
             pending_token.take_if(|pending_token| *pending_token == token);
@@ -39,14 +36,11 @@ impl Leader {
     /// executed.
     pub(crate) fn reject_waiting(mut self, effects: &mut Effects<MultiPaxos>) {
         let reason = Reason::NotLeader { hint: None };
-        let tokens = self
-            .pending_proposals
-            .drain(..)
-            .filter_map(|proposal| match proposal {
-                PendingProposal::Commands(token, _) | PendingProposal::Members(token, _) => {
-                    token.map(Some)
-                }
-            });
+        let tokens = self.pending_proposals.drain(..).filter_map(|proposal| match proposal {
+            PendingProposal::Commands(token, _) | PendingProposal::Members(token, _) => {
+                token.map(Some)
+            }
+        });
         let proposal_tokens: Vec<_> = tokens.collect();
         let read_tokens = self.reads.take_all().into_iter().map(Some);
         for token in proposal_tokens.into_iter().chain(read_tokens) {

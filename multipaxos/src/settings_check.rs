@@ -86,10 +86,8 @@ impl MultiPaxos {
         if decode_alpha_hash(options.encode_into_round(0)) != decode_alpha_hash(round) {
             return false;
         }
-        let peer_sizes = (
-            decode_quorum_size(round, PHASE1_SHIFT),
-            decode_quorum_size(round, PHASE2_SHIFT),
-        );
+        let peer_sizes =
+            (decode_quorum_size(round, PHASE1_SHIFT), decode_quorum_size(round, PHASE2_SHIFT));
         let own_sizes = (options.phase1, options.phase2);
         // One node may configure a majority explicitly while the other uses the default.
         own_sizes == peer_sizes

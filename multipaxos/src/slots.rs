@@ -99,8 +99,7 @@ impl Slots {
     /// Enforces the memory limit: see [`Eviction::enforce`].
     #[inline]
     pub(crate) fn evict(&mut self, through: Index, durable_lsn: Lsn) {
-        self.eviction
-            .enforce(&mut self.runs, self.bytes, through, durable_lsn);
+        self.eviction.enforce(&mut self.runs, self.bytes, through, durable_lsn);
     }
 
     pub(crate) fn runs(&self) -> impl DoubleEndedIterator<Item = &AcceptedRun> + '_ {
@@ -124,11 +123,7 @@ impl Slots {
                 return low;
             }
             if self.runs[low].run.last() < index {
-                return if high - low == 1 {
-                    high
-                } else {
-                    self.search(low, high, index)
-                };
+                return if high - low == 1 { high } else { self.search(low, high, index) };
             }
             if low == 0 {
                 return 0;
@@ -153,9 +148,7 @@ impl Slots {
 
     /// The run that contains slot `index`.
     pub(crate) fn run_at(&self, index: Index) -> Option<&AcceptedRun> {
-        self.runs
-            .get(self.position(index))
-            .filter(|accepted| accepted.run.first() <= index)
+        self.runs.get(self.position(index)).filter(|accepted| accepted.run.first() <= index)
     }
 
     /// The epoch of the entry at `index`, or `None` if the slot is empty.
@@ -218,10 +211,7 @@ impl Slots {
         }
         let mut replacement_runs = Vec::new();
         let cut_piece = |existing_run: &AcceptedRun, from, to| {
-            existing_run.run.cut(from..to).map(|run| AcceptedRun {
-                run,
-                ..*existing_run
-            })
+            existing_run.run.cut(from..to).map(|run| AcceptedRun { run, ..*existing_run })
         };
         replacement_runs.extend(
             overlapping_runs
@@ -232,10 +222,7 @@ impl Slots {
         replacement_runs.extend(overlapping_runs.last().and_then(|existing_run| {
             cut_piece(existing_run, last.next(), existing_run.run.last().next())
         }));
-        self.bytes += replacement_runs
-            .iter()
-            .map(|p| p.run.payload_bytes())
-            .sum::<usize>();
+        self.bytes += replacement_runs.iter().map(|p| p.run.payload_bytes()).sum::<usize>();
         self.runs.drain(start..end);
         for (offset, part) in replacement_runs.into_iter().enumerate() {
             self.eviction.added(&part.run);
@@ -247,10 +234,8 @@ impl Slots {
     pub(crate) fn put_higher(&mut self, ballot: Ballot, run: &Run) {
         let mut first = run.first();
         while first <= run.last() {
-            let is_replaceable = |index| {
-                self.run_at(index)
-                    .is_none_or(|existing_run| existing_run.ballot < ballot)
-            };
+            let is_replaceable =
+                |index| self.run_at(index).is_none_or(|existing_run| existing_run.ballot < ballot);
             let replaces_range = is_replaceable(first);
             let mut end = first.next();
             while end <= run.last() && is_replaceable(end) == replaces_range {
@@ -362,10 +347,7 @@ impl Slots {
             true => evicted_bytes_max,
             false => usize::MAX,
         };
-        Some((
-            *ballot,
-            self.eviction.read(run, from, run.last(), bytes_max),
-        ))
+        Some((*ballot, self.eviction.read(run, from, run.last(), bytes_max)))
     }
 
     /// Calls `f` for each membership entry in `from..=to`.
@@ -392,9 +374,7 @@ impl Slots {
                     if from <= entry_index && entry_index <= to {
                         // An undecodable entry is ignored, identically on every node.
                         let members = Membership::from_entry(payload);
-                        members
-                            .into_iter()
-                            .for_each(|members| f(entry_index, members));
+                        members.into_iter().for_each(|members| f(entry_index, members));
                     }
                 }
             }
@@ -420,9 +400,7 @@ impl Slots {
             return None;
         }
         if first_run.is_evicted() {
-            return self
-                .eviction
-                .read(&self.runs[start].run, from, to, bytes_max);
+            return self.eviction.read(&self.runs[start].run, from, to, bytes_max);
         }
         Some(self.merge(first_run.beginning(bytes_max), start + 1, to, bytes_max))
     }
@@ -447,17 +425,9 @@ impl Slots {
             return first_run;
         }
         let mut merged_commands = Commands::default();
-        first_run
-            .iter()
-            .for_each(|payload| merged_commands.push(payload));
-        for accepted in self
-            .runs
-            .range(next_position..next_position + mergeable_run_count)
-        {
-            accepted
-                .run
-                .iter()
-                .for_each(|payload| merged_commands.push(payload));
+        first_run.iter().for_each(|payload| merged_commands.push(payload));
+        for accepted in self.runs.range(next_position..next_position + mergeable_run_count) {
+            accepted.run.iter().for_each(|payload| merged_commands.push(payload));
         }
         merged_commands.place(Place {
             first: first_run.first(),
@@ -478,15 +448,12 @@ impl Slots {
         if through <= self.base {
             return;
         }
-        let covered_run_count = self
-            .runs
-            .partition_point(|accepted| accepted.run.last() <= through);
-        self.eviction
-            .remove_all(self.runs.range(..covered_run_count).map(AcceptedRun::run));
+        let covered_run_count =
+            self.runs.partition_point(|accepted| accepted.run.last() <= through);
+        self.eviction.remove_all(self.runs.range(..covered_run_count).map(AcceptedRun::run));
         let bytes_of = |accepted: &AcceptedRun| accepted.run.payload_bytes();
         self.bytes =
-            self.compacted_runs
-                .take(&mut self.runs, covered_run_count, self.bytes, bytes_of);
+            self.compacted_runs.take(&mut self.runs, covered_run_count, self.bytes, bytes_of);
         if let Some(AcceptedRun { run, .. }) = self.runs.front_mut()
             && let Some(remaining_run) = run.cut(through.next()..run.last().next())
         {

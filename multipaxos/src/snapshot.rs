@@ -66,10 +66,8 @@ impl MultiPaxos {
             let id = transfer.manifest.id;
             transfer.to != to || !id.is_checkpoint() || Some(id) == newest_id
         });
-        let existing_position = self
-            .snapshot_transfers
-            .iter()
-            .position(|transfer| transfer.to == to);
+        let existing_position =
+            self.snapshot_transfers.iter().position(|transfer| transfer.to == to);
         let position = match existing_position {
             Some(position) => position,
             None => {
@@ -221,9 +219,7 @@ impl MultiPaxos {
         }
         (manifest.members, manifest.coming) = self.memberships.as_of(manifest.index);
         Arc::make_mut(&mut self.memberships).prune_history(manifest.index);
-        effects.persist(Record::Snapshot {
-            manifest: manifest.clone(),
-        });
+        effects.persist(Record::Snapshot { manifest: manifest.clone() });
         let trim_through = self.trimming_point(manifest.index);
         if let Some(epoch) = self.slots.epoch(trim_through) {
             self.slots.compact(trim_through, epoch);
@@ -241,11 +237,8 @@ impl MultiPaxos {
         let awaits_snapshot = |transfer: &&SnapshotTransfer| {
             transfer.manifest.id.is_checkpoint() && transfer.receiver_chosen.is_none()
         };
-        while let Some(to) = self
-            .snapshot_transfers
-            .iter()
-            .find(awaits_snapshot)
-            .map(|transfer| transfer.to)
+        while let Some(to) =
+            self.snapshot_transfers.iter().find(awaits_snapshot).map(|transfer| transfer.to)
         {
             self.send_snapshot(to, effects);
         }
@@ -269,11 +262,8 @@ impl MultiPaxos {
         let slowest_peer_index = peer_indexes.min().unwrap_or(covered_index);
         let mut trim_through = covered_index;
         let mut kept_bytes = 0;
-        for accepted in self
-            .slots
-            .runs()
-            .rev()
-            .skip_while(|accepted| accepted.run.first() > covered_index)
+        for accepted in
+            self.slots.runs().rev().skip_while(|accepted| accepted.run.first() > covered_index)
         {
             kept_bytes += accepted.run.payload_bytes();
             if kept_bytes > self.config.options.keep_bytes
@@ -298,21 +288,14 @@ impl MultiPaxos {
         }
         let listed_memberships = manifest.coming.iter().map(|(_, members)| members);
         // Only a broken or hostile peer sends a snapshot of a group without a valid set of voters.
-        if !listed_memberships
-            .chain([&manifest.members])
-            .all(Membership::is_sound)
-        {
+        if !listed_memberships.chain([&manifest.members]).all(Membership::is_sound) {
             return;
         }
-        effects.persist(Record::Snapshot {
-            manifest: manifest.clone(),
-        });
+        effects.persist(Record::Snapshot { manifest: manifest.clone() });
         self.slots.compact(manifest.index, manifest.epoch);
         (self.chosen_index, self.delivered_index) = (manifest.index, manifest.index);
-        self.memberships = Arc::new(MembershipHistory::from_manifest(
-            &manifest,
-            &self.config.options,
-        ));
+        self.memberships =
+            Arc::new(MembershipHistory::from_manifest(&manifest, &self.config.options));
         (self.membership_changed, self.handover_index) = (true, None);
         self.update_admission();
         self.discard_stale_promises(None);

@@ -75,10 +75,7 @@ impl Status {
         let matched_index = |peer: &Peer| match &node.role {
             NodeRole::Leader(leader) if has_heartbeats => {
                 let reported_chosen = node.heartbeats.highest_reported_chosen(peer.node);
-                let window = leader
-                    .windows
-                    .iter()
-                    .find(|window| window.peer == peer.node);
+                let window = leader.windows.iter().find(|window| window.peer == peer.node);
                 window.map_or(peer.through, |window| window.matched(reported_chosen))
             }
             _ => peer.through,
@@ -115,22 +112,13 @@ impl Status {
                     through: window.accepted_through,
                     next: window.next,
                 };
-                (
-                    Role::Leader,
-                    leader.windows.iter().map(peer_status).collect(),
-                )
+                (Role::Leader, leader.windows.iter().map(peer_status).collect())
             }
         };
         Self {
             role,
             promised: node.promised,
-            voters: node
-                .memberships
-                .current_configuration()
-                .quorums
-                .members()
-                .iter()
-                .collect(),
+            voters: node.memberships.current_configuration().quorums.members().iter().collect(),
             members_entry: node.memberships.newest().0,
             leader: node.known_leader(),
             connected: node.heartbeats.quorum_connected,

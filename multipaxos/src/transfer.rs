@@ -37,9 +37,7 @@ pub(crate) fn best_transfer_target(
 ) -> Option<NodeId> {
     // Without elections there are no heartbeats, so assume that every peer is reachable.
     let is_responsive = |peer| !options.elections || heartbeats.recent_chosen_index(peer).is_some();
-    let eligible_windows = windows
-        .iter()
-        .filter(|w| w.is_voter && is_responsive(w.peer));
+    let eligible_windows = windows.iter().filter(|w| w.is_voter && is_responsive(w.peer));
     eligible_windows
         .max_by_key(|w| (heartbeats.recent_chosen_index(w.peer), w.accepted_through))
         .map(|w| w.peer)

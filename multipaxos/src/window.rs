@@ -127,11 +127,7 @@ impl Window {
         // A probe splits an accept in two, which must not count twice.
         let split_count = match self.lost_ranges.is_empty() {
             true => 0,
-            false => self
-                .inflight
-                .iter()
-                .filter(|accept| accept.is_split)
-                .count(),
+            false => self.inflight.iter().filter(|accept| accept.is_split).count(),
         };
         if self.inflight.len() - split_count >= accepts_max || self.inflight_bytes >= bytes_max {
             return None;
@@ -194,16 +190,10 @@ impl Window {
     /// Merges `first..=last` with all overlapping or adjacent ranges, so that memory grows with the
     /// number of gaps and not of acknowledgements.
     fn insert_acked_range(&mut self, first: Index, last: Index) {
-        let start = self
-            .acked_ranges
-            .partition_point(|range| range.1.next() < first);
-        let end = self
-            .acked_ranges
-            .partition_point(|range| range.0 <= last.next());
+        let start = self.acked_ranges.partition_point(|range| range.1.next() < first);
+        let end = self.acked_ranges.partition_point(|range| range.0 <= last.next());
         let merged_ranges = &self.acked_ranges[start..end];
-        let first = merged_ranges
-            .first()
-            .map_or(first, |range| range.0.min(first));
+        let first = merged_ranges.first().map_or(first, |range| range.0.min(first));
         let last = merged_ranges.last().map_or(last, |range| range.1.max(last));
         self.acked_ranges.splice(start..end, [(first, last)]);
     }
@@ -419,10 +409,7 @@ mod tests {
         assert_eq!(resend_lost_slots(&mut window), [8, 9, 10, 3]);
         window.on_accepted(Index(3), Index(3));
         window.on_accepted(Index(8), Index(10));
-        assert_eq!(
-            (window.accepted_through, window.inflight_bytes),
-            (Index(10), 0)
-        );
+        assert_eq!((window.accepted_through, window.inflight_bytes), (Index(10), 0));
     }
 
     #[test]
@@ -444,10 +431,7 @@ mod tests {
         let mut window = Window::new(NodeId(2), Index::ZERO);
         window.on_sent(Index(1), Index(10), 10);
         (0..RESEND_AFTER_SILENT_ROUNDS).for_each(|_| window.tick(Index::ZERO, true));
-        assert_eq!(
-            window.next_range_to_send(Index(10), 1, 10),
-            Some((Index(10), Index(10)))
-        );
+        assert_eq!(window.next_range_to_send(Index(10), 1, 10), Some((Index(10), Index(10))));
         window.on_sent(Index(10), Index(10), 1);
         window.on_accepted(Index(10), Index(10));
         window.tick(Index::ZERO, true);
@@ -459,10 +443,7 @@ mod tests {
         let mut window = window_with_ten_in_flight();
         window.on_accepted(Index(6), Index(6));
         window.tick(Index(4), true);
-        assert_eq!(
-            (window.accepted_through, resend_lost_slots(&mut window)),
-            (Index(4), vec![5])
-        );
+        assert_eq!((window.accepted_through, resend_lost_slots(&mut window)), (Index(4), vec![5]));
     }
 
     /// The newest accept in flight is for an old slot that has been chosen since.
@@ -493,10 +474,7 @@ mod tests {
         window.on_accepted(Index(6), Index(6));
         assert_eq!(window.acked_ranges, [(Index(2), Index(10))]);
         window.on_accepted(Index(1), Index(1));
-        assert_eq!(
-            (window.accepted_through, window.acked_ranges.len()),
-            (Index(10), 0)
-        );
+        assert_eq!((window.accepted_through, window.acked_ranges.len()), (Index(10), 0));
     }
 
     #[test]

@@ -12,27 +12,17 @@ const LEADER: NodeId = NodeId(1);
 
 /// Three nodes, the first of which leads; applications keep nothing.
 fn cluster_with_leader() -> Bare<MultiPaxos> {
-    let options = Options {
-        keep_bytes: 0,
-        elections: false,
-        ..Options::default()
-    };
+    let options = Options { keep_bytes: 0, elections: false, ..Options::default() };
     let mut cluster = Bare::<MultiPaxos>::new(3, &options);
-    let transfer_request = Request::TransferLeadership {
-        token: Default::default(),
-        to: Some(LEADER),
-    };
+    let transfer_request =
+        Request::TransferLeadership { token: Default::default(), to: Some(LEADER) };
     cluster.input(LEADER, Input::Request(transfer_request));
     cluster
 }
 
 fn allocation_counters() -> [usize; 3] {
     let stats = ALLOCATOR.stats();
-    [
-        stats.allocations,
-        stats.reallocations,
-        stats.bytes_allocated,
-    ]
+    [stats.allocations, stats.reallocations, stats.bytes_allocated]
 }
 
 consensus_core::contract_tests! { replicated_log for MultiPaxos:

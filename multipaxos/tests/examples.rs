@@ -53,10 +53,7 @@ impl Printer {
     fn use_printer(&self, service: &Processes, victim: NodeId, is_killed_first: bool) {
         let mut holder = service.listen(&["hold", "printer", "60"]);
         let token = wait_for_token(&mut holder, "printer");
-        let mut highest_token = self
-            .highest_token
-            .try_lock()
-            .expect("no other client holds it");
+        let mut highest_token = self.highest_token.try_lock().expect("no other client holds it");
         assert!(*highest_token < token, "{token} after {highest_token}");
         *highest_token = token;
         let _outage_guard = self.outage_lock.lock().unwrap();
@@ -64,11 +61,7 @@ impl Printer {
             service.kill(victim);
         }
         let check_result = service.ask(&["check", "printer", &token.to_string()]);
-        assert_eq!(
-            check_result,
-            Ok(String::new()),
-            "the holder's token is good"
-        );
+        assert_eq!(check_result, Ok(String::new()), "the holder's token is good");
         if !is_killed_first {
             service.kill(victim);
         }
@@ -106,10 +99,7 @@ fn a_dead_holder_loses_the_lock_when_its_lease_expires_in_the_log() {
     assert!(next_line(&mut watcher).starts_with("watching from "));
     let mut first_holder = service.listen(&["hold", "leader", "2"]);
     let old_token = wait_for_token(&mut first_holder, "leader");
-    assert_eq!(
-        next_line(&mut watcher),
-        format!("granted leader {old_token}")
-    );
+    assert_eq!(next_line(&mut watcher), format!("granted leader {old_token}"));
 
     let mut second_holder = service.listen(&["hold", "leader", "60"]);
     first_holder.kill();
@@ -118,10 +108,7 @@ fn a_dead_holder_loses_the_lock_when_its_lease_expires_in_the_log() {
     let new_token = wait_for_token(&mut second_holder, "leader");
     assert!(old_token < new_token, "{new_token} after {old_token}");
     assert_eq!(next_line(&mut watcher), format!("lost leader {old_token}"));
-    assert_eq!(
-        next_line(&mut watcher),
-        format!("granted leader {new_token}")
-    );
+    assert_eq!(next_line(&mut watcher), format!("granted leader {new_token}"));
     let stale_check = service.ask(&["check", "leader", &old_token.to_string()]);
     assert!(stale_check.unwrap_err().contains("stale"));
     assert!(second_holder.finish());
@@ -174,33 +161,18 @@ fn sessions_wait_in_line_and_outlive_all_processes() {
     let [session_a, session_b, session_c] =
         ["a", "b", "c"].map(|_| run_client(&["open", "60"]).unwrap());
     let first_token = run_client(&["lock", &session_a, "door"]).unwrap();
-    assert_eq!(
-        run_client(&["lock", &session_a, "door"]),
-        Ok(first_token.clone())
-    );
+    assert_eq!(run_client(&["lock", &session_a, "door"]), Ok(first_token.clone()));
     let rejection = run_client(&["try-lock", &session_b, "door"]).unwrap_err();
     assert!(rejection.contains(&format!("held under token {first_token}")));
-    assert_eq!(
-        run_client(&["lock", &session_b, "door"]),
-        Ok("waiting, 0 before it".into())
-    );
+    assert_eq!(run_client(&["lock", &session_b, "door"]), Ok("waiting, 0 before it".into()));
     let busy_error = run_client(&["try-lock", &session_b, "door"]).unwrap_err();
-    assert!(
-        busy_error.contains("another session has the lock"),
-        "{busy_error}"
-    );
-    assert_eq!(
-        run_client(&["lock", &session_c, "door"]),
-        Ok("waiting, 1 before it".into())
-    );
+    assert!(busy_error.contains("another session has the lock"), "{busy_error}");
+    assert_eq!(run_client(&["lock", &session_c, "door"]), Ok("waiting, 1 before it".into()));
 
     NODES.iter().for_each(|node| service.kill(*node));
     NODES.iter().for_each(|node| service.run(*node));
     run_client(&["release", &session_a, "door"]).unwrap();
-    let second_token: u64 = run_client(&["lock", &session_b, "door"])
-        .unwrap()
-        .parse()
-        .unwrap();
+    let second_token: u64 = run_client(&["lock", &session_b, "door"]).unwrap().parse().unwrap();
     assert!(first_token.parse::<u64>().unwrap() < second_token);
     run_client(&["release", &session_c, "door"]).unwrap();
     run_client(&["close", &session_b]).unwrap();

@@ -13,14 +13,8 @@ mod planted_bugs {
     fn multipaxos_fault_is_an_alias_of_planted_bug() {
         let fault: Fault = Fault::PromiseBeforeDisk;
         assert!(Fault::ALL.contains(&fault));
-        let options = multipaxos::Options {
-            fault: Some(fault),
-            ..multipaxos::Options::default()
-        };
-        assert_eq!(
-            options.fault,
-            Some(multipaxos::PlantedBug::PromiseBeforeDisk)
-        );
+        let options = multipaxos::Options { fault: Some(fault), ..multipaxos::Options::default() };
+        assert_eq!(options.fault, Some(multipaxos::PlantedBug::PromiseBeforeDisk));
     }
 }
 
@@ -50,64 +44,29 @@ mod front {
         } = it;
     }
     fn config(it: Config) {
-        let Config {
-            node,
-            members,
-            options,
-        } = it;
+        let Config { node, members, options } = it;
     }
     fn message(it: Message) {
         match it {
-            Message::Prepare {
-                ballot,
-                after,
-                released,
-            } => {}
+            Message::Prepare { ballot, after, released } => {}
             Message::Promise { ballot, page } => {}
             Message::Trimmed { ballot, through } => {}
             Message::Reject { ballot, promised } => {}
-            Message::Accept {
-                ballot,
-                run,
-                chosen,
-            } => {}
-            Message::Accepted {
-                ballot,
-                first,
-                last,
-            } => {}
+            Message::Accept { ballot, run, chosen } => {}
+            Message::Accepted { ballot, first, last } => {}
             Message::Decide { ballot, chosen } => {}
-            Message::Confirm {
-                ballot,
-                round,
-                lease,
-            } => {}
-            Message::Confirmed {
-                ballot,
-                round,
-                granted,
-            } => {}
+            Message::Confirm { ballot, round, lease } => {}
+            Message::Confirmed { ballot, round, granted } => {}
             Message::Succeed { ballot } => {}
             Message::Heartbeat { round } => {}
-            Message::Alive {
-                round,
-                promised,
-                leader,
-                chosen,
-            } => {}
+            Message::Alive { round, promised, leader, chosen } => {}
             Message::Fetch { after, through } => {}
             Message::Learn { runs, chosen } => {}
             Message::SnapshotSent { through } => {}
         }
     }
     fn page(it: Page) {
-        let Page {
-            after,
-            through,
-            last,
-            chosen,
-            accepted,
-        } = it;
+        let Page { after, through, last, chosen, accepted } = it;
     }
     fn timer(it: Timer) {
         match it {
@@ -149,11 +108,7 @@ mod front {
         } = it;
     }
     fn peer(it: Peer) {
-        let Peer {
-            node,
-            through,
-            next,
-        } = it;
+        let Peer { node, through, next } = it;
     }
 }
 

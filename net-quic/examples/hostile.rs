@@ -38,9 +38,7 @@ use std::{
 use tokio::{sync::Semaphore, task::JoinSet, time::sleep};
 
 const CLUSTER: ClusterId = ClusterId(0x1d1e);
-const ATTACKS: [&str; 7] = [
-    "full", "idle", "slow", "garbage", "noise", "oversize", "flood",
-];
+const ATTACKS: [&str; 7] = ["full", "idle", "slow", "garbage", "noise", "oversize", "flood"];
 const CONNECTION_COUNT: usize = 10_000;
 const SLOW_CONNECTION_COUNT: usize = 1_000;
 const GARBAGE_BYTES: usize = 1 << 30;
@@ -127,11 +125,7 @@ async fn measure_attack(attack: &str) -> usize {
     while call_stats.latencies.len() < 2_000 {
         call_stats.measure_one(&honest_client).await;
     }
-    println!(
-        "{attack}: alone    {}, {} MiB",
-        call_stats.summary(),
-        resident_bytes() >> 20
-    );
+    println!("{attack}: alone    {}, {} MiB", call_stats.summary(), resident_bytes() >> 20);
 
     let mut attacker = AttackerProcess(
         Command::new(std::env::current_exe().unwrap())
@@ -247,22 +241,14 @@ impl AttackClient {
     async fn attack(&self, attack: &str) {
         match attack {
             "full" | "idle" => {
-                self.hold_connections(CONNECTION_COUNT, Duration::from_secs(60), None)
-                    .await
+                self.hold_connections(CONNECTION_COUNT, Duration::from_secs(60), None).await
             }
             "slow" => {
-                self.hold_connections(SLOW_CONNECTION_COUNT, ATTACK_DURATION * 2, Some(0))
-                    .await
+                self.hold_connections(SLOW_CONNECTION_COUNT, ATTACK_DURATION * 2, Some(0)).await
             }
             "garbage" => self.send_random_packets(),
-            "noise" => {
-                self.send_after_hello(|attempt| vec![attempt as u8 | 1; 64 << 10])
-                    .await
-            }
-            "oversize" => {
-                self.send_after_hello(|_| u32::MAX.to_le_bytes().to_vec())
-                    .await
-            }
+            "noise" => self.send_after_hello(|attempt| vec![attempt as u8 | 1; 64 << 10]).await,
+            "oversize" => self.send_after_hello(|_| u32::MAX.to_le_bytes().to_vec()).await,
             _ => self.flood().await,
         }
     }
@@ -292,10 +278,8 @@ impl AttackClient {
         let sockets: Vec<_> = (0..16).map(|_| hostile::socket_at(2).unwrap()).collect();
         for connection_index in 0..connection_count {
             let permit = handshake_permits.clone().acquire_owned().await.unwrap();
-            let (socket, config) = (
-                sockets[connection_index % sockets.len()].clone(),
-                config.clone(),
-            );
+            let (socket, config) =
+                (sockets[connection_index % sockets.len()].clone(), config.clone());
             let address = self.address;
             connections.spawn(async move {
                 let target = (CLUSTER, NodeId(1));

@@ -74,22 +74,15 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
     if verb == "run" {
         // Log only warnings, or every group would announce its leader.
         let log = tracing_subscriber::fmt().with_writer(stderr);
-        log.with_max_level(tracing::Level::WARN)
-            .with_ansi(false)
-            .init();
+        log.with_max_level(tracing::Level::WARN).with_ansi(false).init();
         let settings = cluster_dir.host_settings(NodeId(node_or_group_id.parse()?))?;
-        let (host, limits) = (
-            cluster_dir.start_host(settings).await?,
-            cluster_dir.log_limits(),
-        );
+        let (host, limits) = (cluster_dir.start_host(settings).await?, cluster_dir.log_limits());
         // A failure of one group, such as a panic in its application, leaves the others serving. A
         // disk failure stops them all, because they share the disk.
         let mut group_tasks = JoinSet::new();
         for group in (1..=100).map(GroupId) {
             let settings = ReplicaSettings::<Raft>::new(group, [1, 2, 3].map(NodeId));
-            let start_result = host
-                .start_replica(settings, limits, Counter::default())
-                .await;
+            let start_result = host.start_replica(settings, limits, Counter::default()).await;
             group_tasks.spawn(async move {
                 let reason = wait_for_end_reason(start_result).await;
                 tracing::error!("group {group} has ended: {reason}");
@@ -98,14 +91,8 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
         group_tasks.join_all().await;
         return Err("no group is left".into());
     }
-    let client = cluster_dir
-        .client()?
-        .group(GroupId(node_or_group_id.parse()?));
-    let count = client
-        .session(Duration::from_secs(10))
-        .await?
-        .call("")
-        .await?;
+    let client = cluster_dir.client()?.group(GroupId(node_or_group_id.parse()?));
+    let count = client.session(Duration::from_secs(10)).await?.call("").await?;
     println!("{}", str::from_utf8(&count)?);
     Ok(())
 }

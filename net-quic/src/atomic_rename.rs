@@ -37,8 +37,5 @@ pub(crate) fn sync_parent_dir(path: &Path) -> io::Result<()> {
 /// Whether an error of [`sync_parent_dir`] means that the file system cannot sync directories at all,
 /// like CIFS and the shared directories of virtual machines.
 pub(crate) fn is_dir_sync_unsupported(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported
-    )
+    matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported)
 }

@@ -217,11 +217,7 @@ fn has_magic(file: &Path, magic: [u8; 8]) -> bool {
 
 /// Builds the error of a failed I/O operation on a backup file, for `map_err`.
 fn io_error(operation: &'static str, file: &Path) -> impl FnOnce(io::Error) -> SnapshotError {
-    move |error| SnapshotError::Io {
-        operation,
-        file: file.to_owned(),
-        reason: error.to_string(),
-    }
+    move |error| SnapshotError::Io { operation, file: file.to_owned(), reason: error.to_string() }
 }
 
 /// Sleeps until `bytes_written` bytes since `started_at` are within the rate limit.
@@ -292,8 +288,7 @@ impl Client {
         file: &Path,
         options: &BackupOptions,
     ) -> Result<Backup, BackupError> {
-        self.write_log_backup(file, options, &|step| options.progress.report(step))
-            .await
+        self.write_log_backup(file, options, &|step| options.progress.report(step)).await
     }
 
     async fn write_log_backup(
@@ -339,10 +334,8 @@ impl Client {
         timeout: Duration,
         unresponsive_nodes: &UnresponsiveNodes,
     ) -> Result<Index, BackupError> {
-        let id_bytes = crate::random::bytes().map_err(|source| BackupError::Io {
-            file: PathBuf::new(),
-            source,
-        })?;
+        let id_bytes = crate::random::bytes()
+            .map_err(|source| BackupError::Io { file: PathBuf::new(), source })?;
         let client_id = ClientId(u128::from_le_bytes(id_bytes));
         let started_at = Instant::now();
         let deadline = started_at + timeout;
@@ -351,9 +344,7 @@ impl Client {
             let is_skipped =
                 |node| unresponsive_nodes.contains(node) && started_at.elapsed() < RESPONSE_TIMEOUT;
             let rotation = iter::successors(Some(node), |node| Some(self.after(*node)));
-            let candidate = rotation
-                .take(self.nodes().count())
-                .find(|node| !is_skipped(*node));
+            let candidate = rotation.take(self.nodes().count()).find(|node| !is_skipped(*node));
             candidate.unwrap_or(node)
         };
         let next_responsive = |node| first_responsive_from(self.after(node));
@@ -386,10 +377,7 @@ impl Client {
                     // Other nodes may have group 0.
                     (Err(BackupError::NoGroup), _) => {
                         nodes_without_group_zero.insert(node);
-                        if self
-                            .nodes()
-                            .all(|node| nodes_without_group_zero.contains(&node))
-                        {
+                        if self.nodes().all(|node| nodes_without_group_zero.contains(&node)) {
                             return Err(BackupError::NoGroup);
                         }
                         next_responsive(node)
@@ -404,12 +392,10 @@ impl Client {
                     let reason = format!("node {leader} leads, and its disk is full");
                     return Err(BackupError::NotKept(reason));
                 }
-                return Err(
-                    match 2 * nodes_without_group_zero.len() > self.nodes().count() {
-                        true => BackupError::NoGroup,
-                        false => BackupError::NoLeader,
-                    },
-                );
+                return Err(match 2 * nodes_without_group_zero.len() > self.nodes().count() {
+                    true => BackupError::NoGroup,
+                    false => BackupError::NoLeader,
+                });
             }
             sleep(RETRY_DELAY / 10).await;
         }
@@ -453,24 +439,11 @@ mod tests {
     fn a_node_without_a_log_is_distinguished_from_a_starting_node() {
         let parse_status = |status: &NodeStatus| source_status(NodeId(1), status);
         let paxos_result = parse_status(&status_without_log("Status { … }"));
-        assert!(
-            matches!(paxos_result, Err(BackupError::NothingKept)),
-            "{paxos_result:?}"
-        );
+        assert!(matches!(paxos_result, Err(BackupError::NothingKept)), "{paxos_result:?}");
         let groups_result = parse_status(&host_status(&[7, 9]));
-        assert!(
-            matches!(groups_result, Err(BackupError::NoGroup)),
-            "{groups_result:?}"
-        );
-        for starting_node in [
-            status_without_log(""),
-            host_status(&[0, 9]),
-            host_status(&[]),
-        ] {
-            assert!(
-                matches!(parse_status(&starting_node), Ok(None)),
-                "{starting_node:?}"
-            );
+        assert!(matches!(groups_result, Err(BackupError::NoGroup)), "{groups_result:?}");
+        for starting_node in [status_without_log(""), host_status(&[0, 9]), host_status(&[])] {
+            assert!(matches!(parse_status(&starting_node), Ok(None)), "{starting_node:?}");
         }
         let leader_result = parse_status(&status_with_log(None, "leader", 7));
         let is_leader_parsed =
@@ -498,11 +471,7 @@ mod tests {
         let ca = ClusterCa::generate(CLUSTER).unwrap();
         let nodes = [1, 2, 3].map(|id| bind(id, ca.issue(Role::Node(NodeId(id))).unwrap()));
         // Only the last node has the group, which has no log.
-        let statuses = [
-            host_status(&[7]),
-            host_status(&[7]),
-            status_without_log("Status { … }"),
-        ];
+        let statuses = [host_status(&[7]), host_status(&[7]), status_without_log("Status { … }")];
         for (node, status) in nodes.iter().zip(statuses) {
             node.serve_groups(Box::new(move || status.to_json()));
         }
@@ -510,13 +479,9 @@ mod tests {
         let addresses = (1..).map(NodeId).zip(addresses).collect();
         let identity = ca.issue(Role::Operator).unwrap();
         let operator = Client::connect(addresses, &identity, Limits::default(), None).unwrap();
-        let result = operator
-            .acknowledged_index(LEADER_TIMEOUT, &UnresponsiveNodes::default())
-            .await;
-        assert!(
-            matches!(result, Err(BackupError::NothingKept)),
-            "{result:?}"
-        );
+        let result =
+            operator.acknowledged_index(LEADER_TIMEOUT, &UnresponsiveNodes::default()).await;
+        assert!(matches!(result, Err(BackupError::NothingKept)), "{result:?}");
     }
 
     /// Regression test: during a rolling upgrade, success depended on which node was the leader.

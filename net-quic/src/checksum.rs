@@ -56,11 +56,8 @@ impl ChecksumReport {
 
     /// The checksum of more than half of the members, and one member that has it.
     fn majority(&self) -> Option<(NodeId, u64)> {
-        let count_with_checksum = |value| {
-            self.known_checksums()
-                .filter(|(_, other_value)| *other_value == value)
-                .count()
-        };
+        let count_with_checksum =
+            |value| self.known_checksums().filter(|(_, other_value)| *other_value == value).count();
         let is_majority =
             |(_, value): &(NodeId, u64)| 2 * count_with_checksum(*value) > self.replicas.len();
         self.known_checksums().find(is_majority)
@@ -79,9 +76,7 @@ impl ChecksumReport {
         let majority = self.majority();
         let differs = |value| match majority {
             Some((_, majority_value)) => value != majority_value,
-            None => self
-                .known_checksums()
-                .any(|(_, other_value)| other_value != value),
+            None => self.known_checksums().any(|(_, other_value)| other_value != value),
         };
         let diverged_replicas = self.known_checksums().filter(|(_, value)| differs(*value));
         diverged_replicas.map(|(node, _)| node).collect()
@@ -112,16 +107,10 @@ impl fmt::Display for ChecksumReport {
         let (index, diverged_nodes) = (self.index, self.diverged());
         match (self.majority(), &diverged_nodes[..]) {
             _ if self.all_agree() => write!(f, "all replicas agree at index {index}"),
-            (_, []) => write!(
-                f,
-                "unknown at index {index}: {}",
-                format_nodes(&self.unknown())
-            ),
-            (Some(_), _) => write!(
-                f,
-                "DIVERGED at index {index}: {}",
-                format_nodes(&diverged_nodes)
-            ),
+            (_, []) => write!(f, "unknown at index {index}: {}", format_nodes(&self.unknown())),
+            (Some(_), _) => {
+                write!(f, "DIVERGED at index {index}: {}", format_nodes(&diverged_nodes))
+            }
             (None, _) => write!(
                 f,
                 "DIVERGED at index {index}, without a majority: {}",
@@ -167,19 +156,14 @@ impl Client {
         let deadline = deadline::from_now(timeout);
         let leader_deadline = deadline::from_now(timeout.min(LEADER_TIMEOUT));
         self.check_support(leader_deadline).await?;
-        let encoded_index = self
-            .commit_checksum(Command::Compute, leader_deadline)
-            .await?;
+        let encoded_index = self.commit_checksum(Command::Compute, leader_deadline).await?;
         let index =
             Index::take(&mut Decoder::new(encoded_index)).map_err(|_| CompareError::Unsupported)?;
         let members = self.members_at(index, deadline).await?;
         let fetch_checksum =
             async |node| (node, self.wait_for_checksum(node, index, deadline).await);
         let replicas = join_all(members.into_iter().map(fetch_checksum)).await;
-        let report = ChecksumReport {
-            index,
-            replicas: replicas.into_iter().collect(),
-        };
+        let report = ChecksumReport { index, replicas: replicas.into_iter().collect() };
         if let Some((node, value)) = report.majority() {
             // Only the nodes' metrics depend on this command; the report is valid without it.
             let command = Command::Compare(Reference::of_majority(index, node, value));
@@ -348,14 +332,8 @@ mod tests {
         let (checksum_a, checksum_b) = (Some(1), Some(2));
         assert!(verdict(&[checksum_a, checksum_a, checksum_a]).0);
         for (checksums, expected) in [
-            (
-                &[checksum_b, checksum_a, checksum_a][..],
-                "DIVERGED at index 9: node 1",
-            ),
-            (
-                &[checksum_a, checksum_a, None],
-                "unknown at index 9: node 3",
-            ),
+            (&[checksum_b, checksum_a, checksum_a][..], "DIVERGED at index 9: node 1"),
+            (&[checksum_a, checksum_a, None], "unknown at index 9: node 3"),
             (&[None], "unknown at index 9: node 1"),
             (
                 &[checksum_a, checksum_b, None],
@@ -371,14 +349,8 @@ mod tests {
         let status_at = |applied| {
             replica_status(&json!({ "log": { "applied": applied }, "checksums": { "recent": [] } }))
         };
-        assert!(matches!(
-            checksum_progress(&status_at(8), Index(9)),
-            Progress::Waiting(_)
-        ));
-        for status in [
-            status_at(9),
-            replica_status(&json!({ "log": { "applied": 9 } })),
-        ] {
+        assert!(matches!(checksum_progress(&status_at(8), Index(9)), Progress::Waiting(_)));
+        for status in [status_at(9), replica_status(&json!({ "log": { "applied": 9 } }))] {
             let progress = checksum_progress(&status, Index(9));
             assert!(matches!(progress, Progress::Finished(Err(_))));
         }

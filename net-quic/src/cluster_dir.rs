@@ -147,10 +147,7 @@ impl ClusterDir {
     pub fn open(dir: &Path, addresses: &[SocketAddr]) -> Result<Self, ClusterDirError> {
         match fs::metadata(dir.join("ca.pem")) {
             Ok(_) => Ok(Self::from_path(dir, addresses)),
-            Err(source) => Err(ClusterDirError::NoCluster {
-                dir: dir.to_owned(),
-                source,
-            }),
+            Err(source) => Err(ClusterDirError::NoCluster { dir: dir.to_owned(), source }),
         }
     }
 
@@ -172,25 +169,14 @@ impl ClusterDir {
         &self,
         write_initial_data: impl FnOnce(&Self) -> Result<(), E>,
     ) -> Result<bool, E> {
-        let io_error = |source| ClusterDirError::Io {
-            dir: self.dir.clone(),
-            source,
-        };
-        let staging_dir = Self {
-            dir: atomic_rename::temporary_path(&self.dir),
-            ..self.clone()
-        };
+        let io_error = |source| ClusterDirError::Io { dir: self.dir.clone(), source };
+        let staging_dir = Self { dir: atomic_rename::temporary_path(&self.dir), ..self.clone() };
         // It holds all keys and data, so only its owner may read it.
         let mut dir_builder = fs::DirBuilder::new();
-        let create_result = dir_builder
-            .recursive(true)
-            .mode(0o700)
-            .create(&staging_dir.dir);
+        let create_result = dir_builder.recursive(true).mode(0o700).create(&staging_dir.dir);
         create_result.map_err(io_error)?;
-        let populate_result = staging_dir
-            .populate()
-            .map_err(E::from)
-            .and_then(|()| write_initial_data(&staging_dir));
+        let populate_result =
+            staging_dir.populate().map_err(E::from).and_then(|()| write_initial_data(&staging_dir));
         let rename_result = populate_result.and_then(|()| {
             match atomic_rename::rename_durably(&staging_dir.dir, &self.dir) {
                 Err(_) if self.dir.exists() && staging_dir.dir.exists() => Ok(false),
@@ -205,10 +191,8 @@ impl ClusterDir {
 
     /// Creates all certificates and data directories.
     fn populate(&self) -> Result<(), ClusterDirError> {
-        let id_bytes = crate::random::bytes().map_err(|source| ClusterDirError::Io {
-            dir: self.dir.clone(),
-            source,
-        })?;
+        let id_bytes = crate::random::bytes()
+            .map_err(|source| ClusterDirError::Io { dir: self.dir.clone(), source })?;
         let cluster = ClusterId(u128::from_le_bytes(id_bytes));
         let authority = ClusterCa::generate(cluster)?;
         authority.save(&self.dir)?;
@@ -232,10 +216,7 @@ impl ClusterDir {
 
     fn identity_paths(&self, role: Role) -> (PathBuf, PathBuf) {
         let file_stem = role.to_string().replace('/', "-");
-        (
-            self.dir.join(format!("{file_stem}.pem")),
-            self.dir.join(format!("{file_stem}.key")),
-        )
+        (self.dir.join(format!("{file_stem}.pem")), self.dir.join(format!("{file_stem}.key")))
     }
 
     /// A node's data directory.
@@ -375,8 +356,7 @@ impl ClusterDir {
             // remedy.
             return Err(StartError::Members { node, source: None });
         }
-        self.start_with(self.settings(node)?, self.log_limits(), machine)
-            .await
+        self.start_with(self.settings(node)?, self.log_limits(), machine).await
     }
 
     /// Like [`start`](Self::start), with adjusted [settings](Self::settings) and
@@ -448,8 +428,7 @@ impl ClusterDir {
         A: Runnable<Request = atomic_commit::Request, Event = atomic_commit::Event>,
         R: Resource + 'static,
     {
-        self.start_participant_with(self.settings(node)?, resource)
-            .await
+        self.start_participant_with(self.settings(node)?, resource).await
     }
 
     /// Like [`start_participant`](Self::start_participant), with adjusted
@@ -519,16 +498,10 @@ mod tests {
         let temp_dir = tempfile::tempdir().unwrap();
         let dir = temp_dir.path().join("cluster");
         let open_result = ClusterDir::open(&dir, &[]);
-        assert!(matches!(
-            open_result,
-            Err(ClusterDirError::NoCluster { .. })
-        ));
+        assert!(matches!(open_result, Err(ClusterDirError::NoCluster { .. })));
         assert!(!dir.exists());
         ClusterDir::open_or_create(&dir, &[]).unwrap();
-        ClusterDir::open(&dir, &[])
-            .unwrap()
-            .identity(Role::Client)
-            .unwrap();
+        ClusterDir::open(&dir, &[]).unwrap().identity(Role::Client).unwrap();
     }
 
     /// Shell completion appends a slash to directory names.
@@ -547,10 +520,7 @@ mod tests {
         let original_ca = fs::read(path_with_slash.join("ca.pem")).unwrap();
         let create_result = cluster.create(|_| Ok::<_, ClusterDirError>(()));
         assert!(!create_result.unwrap());
-        assert_eq!(
-            fs::read(path_with_slash.join("ca.pem")).unwrap(),
-            original_ca
-        );
+        assert_eq!(fs::read(path_with_slash.join("ca.pem")).unwrap(), original_ca);
         assert_eq!(entries().count(), 1);
     }
 }

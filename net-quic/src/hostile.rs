@@ -179,10 +179,7 @@ pub async fn dial(
         .connect_with(config, address, &server_name)
         .map_err(|error| HostileError::Local(error.to_string()))?;
     let connection = connecting.await?;
-    Ok(Raw {
-        endpoint,
-        connection,
-    })
+    Ok(Raw { endpoint, connection })
 }
 
 impl Raw {

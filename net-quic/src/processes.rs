@@ -78,10 +78,7 @@ pub fn build_example(package: &str, features: &[&str], name: &str) -> PathBuf {
     build_command.args(["build", "--quiet", "--offline", "--package", package]);
     build_command.args(["--features", &features.join(","), "--example", name]);
     build_command.arg("--message-format=json-render-diagnostics");
-    if test_executable
-        .iter()
-        .any(|directory| directory == "release")
-    {
+    if test_executable.iter().any(|directory| directory == "release") {
         build_command.arg("--release");
     }
     // Cargo sets these variables for the test. Passing them on would rerun the build script of
@@ -113,11 +110,7 @@ fn executable_from_cargo_output(cargo_output: &str, name: &str) -> Option<PathBu
 /// Whether a program exists and is no older than its sources. Cargo cannot be asked: building one
 /// package resolves other features for its dependencies, and rebuilds them all.
 fn is_up_to_date(program: &Path) -> bool {
-    let mtime_of = |path: &Path| {
-        path.metadata()
-            .and_then(|metadata| metadata.modified())
-            .ok()
-    };
+    let mtime_of = |path: &Path| path.metadata().and_then(|metadata| metadata.modified()).ok();
     // Cargo's dep-info file has the form `PROGRAM: SOURCE SOURCE…`, with spaces escaped as `\ `.
     let Ok(dep_info) = fs::read_to_string(program.with_extension("d")) else {
         return false;
@@ -349,9 +342,7 @@ impl Listening {
     /// # Panics
     /// If the line is not UTF-8.
     pub fn next_line(&mut self) -> Option<String> {
-        self.lines
-            .next()
-            .map(|line| line.expect("clients print text"))
+        self.lines.next().map(|line| line.expect("clients print text"))
     }
 
     /// The process ID.
@@ -389,10 +380,7 @@ mod tests {
         let example_path = |test: &str| built_example_path(Path::new(test), "counter");
         let expected_path = Some(PathBuf::from("/build/t/debug/examples/counter"));
         assert_eq!(example_path("/build/t/debug/deps/suite-1f"), expected_path);
-        assert_eq!(
-            example_path("/build/t/debug/build/raft/1f/out/suite-1f"),
-            expected_path
-        );
+        assert_eq!(example_path("/build/t/debug/build/raft/1f/out/suite-1f"), expected_path);
         assert_eq!(example_path("/t/suite-1f"), None);
     }
 

@@ -10,9 +10,7 @@ pub(crate) fn bytes<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     match platform::simulated() {
         Some(process) => process.fill_random(&mut bytes),
-        None => SysRng
-            .try_fill_bytes(&mut bytes)
-            .map_err(io::Error::other)?,
+        None => SysRng.try_fill_bytes(&mut bytes).map_err(io::Error::other)?,
     }
     Ok(bytes)
 }

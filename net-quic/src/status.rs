@@ -326,10 +326,7 @@ impl LogStatus {
 impl MembershipStatus {
     /// The voters, outgoing voters and learners. A node may occur twice.
     pub fn all(&self) -> impl Iterator<Item = &MemberStatus> {
-        self.voters
-            .iter()
-            .chain(&self.outgoing)
-            .chain(&self.learners)
+        self.voters.iter().chain(&self.outgoing).chain(&self.learners)
     }
 }
 

@@ -191,9 +191,7 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
     }
 
     fn runtime(&self) -> &Runtime {
-        self.runtime
-            .as_ref()
-            .expect("only `drop` takes the runtime")
+        self.runtime.as_ref().expect("only `drop` takes the runtime")
     }
 
     /// The cluster directory, from which clients and operators are created.
@@ -226,9 +224,8 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
                 let node = self.nodes.get(id);
                 node.is_some_and(|node| Some(node.progress().leadership) == newest_leadership)
             };
-            if let Some(leader) = newest_leadership
-                .and_then(|leadership| leadership.leader)
-                .filter(is_leader)
+            if let Some(leader) =
+                newest_leadership.and_then(|leadership| leadership.leader).filter(is_leader)
             {
                 return leader;
             }

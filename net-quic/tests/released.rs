@@ -16,10 +16,7 @@ fn site_and_its_error_keep_their_former_names() {
     let dir = temp.path().join("cluster");
     let site = Site::open_or_create(&dir, &["127.0.0.1:1".parse().unwrap()]).unwrap();
     assert!(site.data(NodeId(1)).is_dir());
-    assert_eq!(
-        site.identity(Role::Client).unwrap().name().role,
-        Role::Client
-    );
+    assert_eq!(site.identity(Role::Client).unwrap().name().role, Role::Client);
     std::fs::remove_dir_all(&dir).unwrap();
 
     std::fs::write(&dir, "a file").unwrap();
@@ -58,17 +55,8 @@ mod front {
         tokio::spawn(async move { session.call(text).await });
     }
     fn endpoint_config(it: EndpointConfig) {
-        let EndpointConfig {
-            node,
-            boot,
-            disk,
-            cluster,
-            address,
-            identity,
-            members,
-            limits,
-            link,
-        } = it;
+        let EndpointConfig { node, boot, disk, cluster, address, identity, members, limits, link } =
+            it;
     }
     fn limits(it: Limits) {
         let Limits {
@@ -107,11 +95,7 @@ mod front {
         }
     }
     fn name(it: Name) {
-        let Name {
-            cluster,
-            role,
-            not_after,
-        } = it;
+        let Name { cluster, role, not_after } = it;
     }
 }
 
@@ -119,21 +103,10 @@ mod front {
 mod hostile {
     use net_quic::hostile::*;
     fn raw(it: Raw) {
-        let Raw {
-            endpoint,
-            connection,
-        } = it;
+        let Raw { endpoint, connection } = it;
     }
     fn hello(it: Hello) {
-        let Hello {
-            magic,
-            cluster,
-            node,
-            disk,
-            boot,
-            versions,
-            frame_bytes_max,
-        } = it;
+        let Hello { magic, cluster, node, disk, boot, versions, frame_bytes_max } = it;
     }
 }
 

@@ -55,16 +55,9 @@ impl Node {
         let mut output = NodeOutput::default();
         while let Some(input) = inputs.pop_front() {
             // Here a disk would write and sync each record.
-            self.stepper.settle(
-                &mut self.protocol,
-                Time::ZERO,
-                [input],
-                &mut output,
-                |_, _| {},
-            );
+            self.stepper.settle(&mut self.protocol, Time::ZERO, [input], &mut output, |_, _| {});
             for (timer, delay) in self.stepper.take_timers() {
-                self.pending_timers
-                    .retain(|pending_timer| *pending_timer != timer);
+                self.pending_timers.retain(|pending_timer| *pending_timer != timer);
                 self.pending_timers.extend(delay.map(|_| timer));
             }
             for event in output.1.drain(..) {
@@ -97,19 +90,13 @@ impl Cluster {
                 pending_timers: VecDeque::new(),
             });
         }
-        Ok(Self {
-            nodes,
-            network: VecDeque::new(),
-            call_count: 0,
-        })
+        Ok(Self { nodes, network: VecDeque::new(), call_count: 0 })
     }
 
     /// Delivers `input` to a node, and queues the messages that it sends.
     fn handle_input(&mut self, node_id: NodeId, input: Input<Paxos>, outbox: &mut Outbox<Paxos>) {
         let sent_messages = self.nodes[usize::from(node_id.0) - 1].handle_input(input, outbox);
-        let sent_messages = sent_messages
-            .into_iter()
-            .map(|(to, message)| (node_id, to, message));
+        let sent_messages = sent_messages.into_iter().map(|(to, message)| (node_id, to, message));
         self.network.extend(sent_messages);
     }
 
@@ -172,20 +159,13 @@ impl Cluster {
             (*node_id, operation)
         };
         let operations: Vec<_> = values.iter().map(insert_operation).collect();
-        Ok(self
-            .run_concurrently(&operations)?
-            .iter()
-            .map(is_written)
-            .collect())
+        Ok(self.run_concurrently(&operations)?.iter().map(is_written).collect())
     }
 
     /// The cell's version and value.
     fn select(&mut self, node_id: NodeId, cell: &str) -> Fallible<(Version, String)> {
         let key = cell.to_owned().into();
-        match self
-            .run_concurrently(&[(node_id, Operation::Get { key })])?
-            .remove(0)
-        {
+        match self.run_concurrently(&[(node_id, Operation::Get { key })])?.remove(0) {
             Outcome::Value { version, value, .. } => {
                 Ok((version, String::from_utf8_lossy(&value).into_owned()))
             }
@@ -229,11 +209,7 @@ fn main() -> Fallible<()> {
     let names_by_node = [(node_1, "Ada"), (node_2, "Barbara"), (node_3, "Grace")];
     let inserted_flags = cluster.insert_if_not_exists("users/admin/name", &names_by_node)?;
     for ((node, name), is_inserted) in names_by_node.iter().zip(inserted_flags) {
-        let outcome = if is_inserted {
-            "applied"
-        } else {
-            "exists already"
-        };
+        let outcome = if is_inserted { "applied" } else { "exists already" };
         println!("node {node}: INSERT '{name}' IF NOT EXISTS: {outcome}");
     }
     let (_, name) = cluster.select(node_3, "users/admin/name")?;
@@ -243,11 +219,7 @@ fn main() -> Fallible<()> {
     cluster.insert_if_not_exists(mail_cell, &[(node_1, "old@example.org")])?;
     for (node, value) in [(node_2, "new@example.org"), (node_3, "other@example.org")] {
         let is_applied = cluster.update_if(node, mail_cell, "old@example.org", value)?;
-        let outcome = if is_applied {
-            "applied"
-        } else {
-            "the condition does not hold"
-        };
+        let outcome = if is_applied { "applied" } else { "the condition does not hold" };
         println!("node {node}: UPDATE mail = '{value}' IF mail = 'old@example.org': {outcome}");
     }
     Ok(())
@@ -260,25 +232,14 @@ mod tests {
     #[test]
     fn exactly_one_of_three_concurrent_inserts_succeeds_and_all_see_it() -> Fallible<()> {
         let mut cluster = Cluster::new()?;
-        let names_by_node = [
-            (NodeId(1), "Ada"),
-            (NodeId(2), "Barbara"),
-            (NodeId(3), "Grace"),
-        ];
+        let names_by_node = [(NodeId(1), "Ada"), (NodeId(2), "Barbara"), (NodeId(3), "Grace")];
         let inserted_flags = cluster.insert_if_not_exists("name", &names_by_node)?;
-        let winners: Vec<_> = names_by_node
-            .iter()
-            .zip(inserted_flags)
-            .filter(|(_, has_won)| *has_won)
-            .collect();
+        let winners: Vec<_> =
+            names_by_node.iter().zip(inserted_flags).filter(|(_, has_won)| *has_won).collect();
         assert_eq!(winners.len(), 1, "{winners:?}");
         for node in 1..=3 {
             let (version, name) = cluster.select(NodeId(node), "name")?;
-            assert_eq!(
-                (version, &*name),
-                (Version(1), winners[0].0.1),
-                "node {node}"
-            );
+            assert_eq!((version, &*name), (Version(1), winners[0].0.1), "node {node}");
         }
         Ok(())
     }
@@ -287,17 +248,11 @@ mod tests {
     fn an_update_is_applied_only_while_its_condition_holds() -> Fallible<()> {
         let mut cluster = Cluster::new()?;
         let [node_1, node_2, node_3] = [1, 2, 3].map(NodeId);
-        assert!(
-            !cluster.update_if(node_1, "mail", "", "x")?,
-            "there is no such row"
-        );
+        assert!(!cluster.update_if(node_1, "mail", "", "x")?, "there is no such row");
         cluster.insert_if_not_exists("mail", &[(node_1, "old")])?;
         assert!(cluster.update_if(node_2, "mail", "old", "new")?);
         assert!(!cluster.update_if(node_3, "mail", "old", "other")?);
-        assert_eq!(
-            cluster.select(node_1, "mail")?,
-            (Version(2), "new".to_owned())
-        );
+        assert_eq!(cluster.select(node_1, "mail")?, (Version(2), "new".to_owned()));
         Ok(())
     }
 }

@@ -63,13 +63,7 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
     let result = match operation {
         // A read is retried at another node. A write is not, because it could execute twice.
         Operation::Get { .. } => client.read(kv::encode(&operation), timeout).await?,
-        _ => {
-            client
-                .session(timeout)
-                .await?
-                .call(kv::encode(&operation))
-                .await?
-        }
+        _ => client.session(timeout).await?.call(kv::encode(&operation)).await?,
     };
     match Outcome::decode(result)? {
         Outcome::Value { version, value, .. } => {
@@ -78,7 +72,7 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
         Outcome::Written { version, .. } => println!("{version}"),
         Outcome::Mismatch { version, .. } => {
             return Err(
-                format!("the newest version is {version}: read it before you write again").into(),
+                format!("the newest version is {version}: read it before you write again").into()
             );
         }
         Outcome::Leader { .. } => {} // None of the operations above returns this.

@@ -44,10 +44,7 @@ fn main() -> Result<(), NodeError> {
 fn propose(node: &mut Node<MemoryStore>, value: String) {
     node.request(Request::Propose {
         token: Token(1),
-        instance: Instance {
-            key: "owner".into(),
-            version: Version(1),
-        },
+        instance: Instance { key: "owner".into(), version: Version(1) },
         value: value.into(),
     });
 }
@@ -61,9 +58,7 @@ fn tick(cluster: &mut Cluster, now: &mut Duration) -> Result<(), NodeError> {
     *now += Duration::from_millis(10);
     let mut sent_messages = Vec::new();
     for (id, (node, learned_value)) in cluster.iter_mut() {
-        node.step(*now, |to, bytes| {
-            sent_messages.push((*id, to, bytes.to_vec()))
-        })?;
+        node.step(*now, |to, bytes| sent_messages.push((*id, to, bytes.to_vec())))?;
         while let Some(event) = node.next_event() {
             if let Event::Chosen { value, .. } = event {
                 *learned_value = Some(value);

@@ -94,9 +94,8 @@ impl Register {
         if version < self.version {
             return Some(Verdict::Superseded { by: self.version });
         }
-        (version == self.version && ballot < self.promised).then_some(Verdict::Reject {
-            promised: self.promised,
-        })
+        (version == self.version && ballot < self.promised)
+            .then_some(Verdict::Reject { promised: self.promised })
     }
 
     /// The acceptance of `version`, which a promise for that version reports.
@@ -117,9 +116,7 @@ impl Register {
 
     /// The newest version of which a value is accepted, or zero.
     pub(crate) fn accepted_version(&self) -> Version {
-        self.accepted
-            .as_ref()
-            .map_or(Version::ZERO, |(version, _)| *version)
+        self.accepted.as_ref().map_or(Version::ZERO, |(version, _)| *version)
     }
 
     fn promise(&mut self, version: Version, ballot: Ballot, lsn: Lsn) {
@@ -146,10 +143,7 @@ impl Paxos {
         if (register.version, register.promised) == (instance.version, ballot) {
             return Verdict::Granted { changed: false };
         }
-        let lsn = effects.persist(Record::Promised {
-            instance: instance.clone(),
-            ballot,
-        });
+        let lsn = effects.persist(Record::Promised { instance: instance.clone(), ballot });
         register.promise(instance.version, ballot, lsn);
         if let Some(cursor) = &mut self.reclaim_cursor {
             cursor.on_record_logged(&instance.key, &[]);
@@ -183,10 +177,7 @@ impl Paxos {
         if let Some(cursor) = &mut self.reclaim_cursor {
             cursor.on_record_logged(&instance.key, &value);
         }
-        let acceptance = Acceptance {
-            ballot,
-            value: kept(&value),
-        };
+        let acceptance = Acceptance { ballot, value: kept(&value) };
         register.accepted = Some((instance.version, acceptance));
         if register.version < instance.version {
             (register.version, register.promised) = (instance.version, Ballot::ZERO);
@@ -213,11 +204,7 @@ impl Slots {
     ) -> Result<(), &'static str> {
         let (instance, ballot, value) = match record {
             Record::Promised { instance, ballot } => (instance, ballot, None),
-            Record::Accepted {
-                instance,
-                ballot,
-                value,
-            } => (instance, ballot, Some(value)),
+            Record::Accepted { instance, ballot, value } => (instance, ballot, Some(value)),
         };
         let is_valid = match value {
             Some(_) => is_valid_proposal(instance.version, ballot),
@@ -292,10 +279,7 @@ impl Paxos {
         }
         let message = match self.try_promise(slot, &instance, ballot, effects) {
             Verdict::Granted { .. } => Message::Promise {
-                accepted: self.slots[slot]
-                    .register
-                    .acceptance_for(instance.version)
-                    .cloned(),
+                accepted: self.slots[slot].register.acceptance_for(instance.version).cloned(),
                 instance,
                 ballot,
             },
@@ -348,12 +332,7 @@ impl Paxos {
         if verdict == (Verdict::Granted { changed: true }) {
             let version = instance.version;
             let acceptance = self.slots[slot].register.acceptance_for(version).cloned();
-            let response = LocalResponse::Promise {
-                slot,
-                version,
-                ballot,
-                accepted: acceptance,
-            };
+            let response = LocalResponse::Promise { slot, version, ballot, accepted: acceptance };
             self.unsynced_responses.push(effects.last(), response);
         }
         verdict
@@ -370,11 +349,7 @@ impl Paxos {
     ) -> Verdict {
         let verdict = self.try_accept(slot, instance, ballot, value.clone(), effects);
         if verdict == (Verdict::Granted { changed: true }) {
-            let response = LocalResponse::Acceptance {
-                slot,
-                version: instance.version,
-                ballot,
-            };
+            let response = LocalResponse::Acceptance { slot, version: instance.version, ballot };
             self.unsynced_responses.push(effects.last(), response);
         }
         verdict
@@ -400,11 +375,7 @@ impl Paxos {
         ballot: Ballot,
     ) -> Option<Message> {
         match verdict {
-            Verdict::Reject { promised } => Some(Message::Reject {
-                instance,
-                ballot,
-                promised,
-            }),
+            Verdict::Reject { promised } => Some(Message::Reject { instance, ballot, promised }),
             Verdict::Superseded { by } => Some(Message::Superseded { instance, by }),
             Verdict::Conflict | Verdict::Granted { .. } => {
                 self.counters.refused.second_values += 1;
@@ -439,14 +410,9 @@ mod tests {
         let mut node = Paxos::recover(config, Boot(1), []).expect("an empty log");
         let mut effects = Effects::new(Lsn::ZERO);
         let receive_buffer = Bytes::from(alloc::vec![7; 1 << 10]);
-        let instance = |key_bytes| Instance {
-            key: receive_buffer.slice(..key_bytes),
-            version: Version(1),
-        };
-        let (ballot, value) = (
-            Ballot::first(NodeId(2), Boot(1)),
-            receive_buffer.slice(8..100),
-        );
+        let instance =
+            |key_bytes| Instance { key: receive_buffer.slice(..key_bytes), version: Version(1) };
+        let (ballot, value) = (Ballot::first(NodeId(2), Boot(1)), receive_buffer.slice(8..100));
         node.on_accept(NodeId(2), instance(7), ballot, value.clone(), &mut effects);
         node.on_chosen(instance(8), ballot, Some(value), &mut effects);
         drop(effects);

@@ -26,10 +26,7 @@ impl Algorithm for Paxos {
     fn cluster_settings(options: &Options) -> Vec<(&'static str, String)> {
         let format_size =
             |size: Option<usize>| size.map_or("majority".into(), |size| size.to_string());
-        vec![
-            ("phase1", format_size(options.phase1)),
-            ("phase2", format_size(options.phase2)),
-        ]
+        vec![("phase1", format_size(options.phase1)), ("phase2", format_size(options.phase2))]
     }
 
     fn named_options() -> Vec<consensus_core::options::NamedOption<Options>> {
@@ -51,10 +48,7 @@ impl Algorithm for Paxos {
         }
         options.thrifty = rng(0..=3) == 0;
         options.backoff = match rng(0..=5) {
-            0 => Backoff::Uniform {
-                low: Duration::ZERO,
-                high: Duration::from_millis(rng(5..=60)),
-            },
+            0 => Backoff::Uniform { low: Duration::ZERO, high: Duration::from_millis(rng(5..=60)) },
             1 | 2 => Backoff::TURNS,
             3 | 4 => Backoff::STICKY,
             _ => Backoff::Exponential {

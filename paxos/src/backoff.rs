@@ -55,44 +55,23 @@ impl Backoff {
     /// node is unreachable, they back off exponentially.
     ///
     /// In a `match`, this is an [`Exponential`](Self::Exponential) with a reserved `base`.
-    pub const TURNS: Self = Self::Exponential {
-        base: TURNS_BASE,
-        cap: DEFAULT_CAP,
-    };
+    pub const TURNS: Self = Self::Exponential { base: TURNS_BASE, cap: DEFAULT_CAP };
 
     /// Like [`TURNS`](Self::TURNS), and a node keeps its turn until another node asks for it: writing
     /// a key again takes one round trip instead of two. This is the option `sticky=on`.
     ///
     /// It takes effect once every member has it. From then on, release 0.1.2 cannot open the logs.
-    pub const STICKY: Self = Self::Exponential {
-        base: STICKY_BASE,
-        cap: DEFAULT_CAP,
-    };
+    pub const STICKY: Self = Self::Exponential { base: STICKY_BASE, cap: DEFAULT_CAP };
 
     /// The option `backoff=exponential`.
-    pub(crate) const EXPONENTIAL: Self = Self::Exponential {
-        base: DEFAULT_BASE,
-        cap: DEFAULT_CAP,
-    };
+    pub(crate) const EXPONENTIAL: Self = Self::Exponential { base: DEFAULT_BASE, cap: DEFAULT_CAP };
 
     pub(crate) const fn takes_turns(self) -> bool {
-        matches!(
-            self,
-            Self::Exponential {
-                base: TURNS_BASE | STICKY_BASE,
-                ..
-            }
-        )
+        matches!(self, Self::Exponential { base: TURNS_BASE | STICKY_BASE, .. })
     }
 
     pub(crate) const fn is_sticky(self) -> bool {
-        matches!(
-            self,
-            Self::Exponential {
-                base: STICKY_BASE,
-                ..
-            }
-        )
+        matches!(self, Self::Exponential { base: STICKY_BASE, .. })
     }
 
     /// Has no effect on a policy without turns.
@@ -122,11 +101,7 @@ impl Backoff {
             Self::None => Duration::ZERO..=Duration::ZERO,
             Self::Uniform { low, high } => low..=high.max(low),
             Self::Exponential { base, cap } => {
-                let base = if self.takes_turns() {
-                    DEFAULT_BASE
-                } else {
-                    base
-                };
+                let base = if self.takes_turns() { DEFAULT_BASE } else { base };
                 let factor = 1u32.checked_shl(preemption_count).unwrap_or(u32::MAX);
                 Duration::ZERO..=base.saturating_mul(factor).min(cap)
             }

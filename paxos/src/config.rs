@@ -158,11 +158,7 @@ impl Config {
         {
             return Err(ConfigError::Zero(option_name));
         }
-        Ok(Self {
-            node,
-            quorums,
-            options,
-        })
+        Ok(Self { node, quorums, options })
     }
 
     /// This node's ID.

@@ -91,9 +91,7 @@ impl PaxosInvariants {
             };
             self.registers.insert(key.clone(), register);
         }
-        self.registers
-            .get_mut(key)
-            .expect("it was there or has just been put there")
+        self.registers.get_mut(key).expect("it was there or has just been put there")
     }
 
     fn history(&self, instance: &Instance) -> Option<&InstanceHistory> {
@@ -102,8 +100,7 @@ impl PaxosInvariants {
     }
 
     fn is_chosen(&self, instance: &Instance) -> bool {
-        self.history(instance)
-            .is_some_and(|history| history.chosen.is_some())
+        self.history(instance).is_some_and(|history| history.chosen.is_some())
     }
 
     /// Checks a durable promise or acceptance of `ballot`. `is_repeat` is true if the node has
@@ -137,16 +134,8 @@ impl PaxosInvariants {
         ballot: Ballot,
     ) -> Result<(), Violation> {
         let members = self.quorums.members().clone();
-        let history = self
-            .register_mut(&instance.key)
-            .versions
-            .entry(instance.version);
-        let is_new = history
-            .or_default()
-            .promises
-            .entry(ballot)
-            .or_default()
-            .add(&members, node);
+        let history = self.register_mut(&instance.key).versions.entry(instance.version);
+        let is_new = history.or_default().promises.entry(ballot).or_default().add(&members, node);
         self.check_promise_monotone(node, instance, ballot, !is_new)
     }
 
@@ -166,10 +155,8 @@ impl PaxosInvariants {
         }
         let history = register.versions.entry(instance.version).or_default();
         let was_proposed = !all_members_observed || history.proposed_values.contains(value);
-        let ballot_acceptances = history
-            .acceptances
-            .entry(ballot)
-            .or_insert_with(|| (value.clone(), Tally::EMPTY));
+        let ballot_acceptances =
+            history.acceptances.entry(ballot).or_insert_with(|| (value.clone(), Tally::EMPTY));
         let is_same_value = ballot_acceptances.0 == *value;
         let is_new = ballot_acceptances.1.add(quorums.members(), node);
         let mut conflicting_choice = None;
@@ -201,10 +188,8 @@ impl PaxosInvariants {
 
     /// Checks that the version before `instance` is chosen, unless `instance` is the first version.
     fn check_succession(&mut self, node: NodeId, instance: &Instance) -> Result<(), Violation> {
-        let previous_instance = Instance {
-            key: instance.key.clone(),
-            version: instance.version.previous(),
-        };
+        let previous_instance =
+            Instance { key: instance.key.clone(), version: instance.version.previous() };
         let is_valid =
             previous_instance.version == Version::ZERO || self.is_chosen(&previous_instance);
         self.check(Property::Succession, is_valid, || {
@@ -219,22 +204,14 @@ impl PaxosInvariants {
         instance: &Instance,
         ballot: Ballot,
     ) -> Result<(), Violation> {
-        let previous_instance = Instance {
-            key: instance.key.clone(),
-            version: instance.version.previous(),
-        };
-        let mut acceptances = self
-            .history(&previous_instance)
-            .into_iter()
-            .flat_map(|history| &history.acceptances);
+        let previous_instance =
+            Instance { key: instance.key.clone(), version: instance.version.previous() };
+        let mut acceptances =
+            self.history(&previous_instance).into_iter().flat_map(|history| &history.acceptances);
         let lowest_choice =
             acceptances.find(|(_, (_, acceptors))| self.quorums.is_phase2(*acceptors));
-        let is_owner = lowest_choice.is_some_and(|(lowest_ballot, _)| {
-            Ballot {
-                round: 0,
-                ..*lowest_ballot
-            } == ballot
-        });
+        let is_owner = lowest_choice
+            .is_some_and(|(lowest_ballot, _)| Ballot { round: 0, ..*lowest_ballot } == ballot);
         self.check(Property::AcceptNeedsPromises, is_owner, || {
             format!("node {node} used round 0 of {instance}, but this incarnation did not win {previous_instance}")
         })
@@ -274,9 +251,7 @@ impl PaxosInvariants {
         instance: &Instance,
         value: Option<&Bytes>,
     ) -> Result<(), Violation> {
-        let chosen = self
-            .history(instance)
-            .and_then(|history| history.chosen.as_ref());
+        let chosen = self.history(instance).and_then(|history| history.chosen.as_ref());
         let is_valid =
             chosen.is_some_and(|(_, chosen_value)| value.is_none_or(|value| chosen_value == value));
         let chosen_text = (!is_valid).then(|| format!("{chosen:?}"));
@@ -314,26 +289,21 @@ impl Invariants<Paxos> for PaxosInvariants {
             Record::Promised { instance, ballot } => {
                 self.on_durable_promise(node, instance, *ballot)
             }
-            Record::Accepted {
-                instance,
-                ballot,
-                value,
-            } => self.on_durable_acceptance(node, instance, *ballot, value),
+            Record::Accepted { instance, ballot, value } => {
+                self.on_durable_acceptance(node, instance, *ballot, value)
+            }
         }
     }
 
     fn sent(&mut self, node: NodeId, message: &Message) -> Result<(), Violation> {
         match message {
             Message::Prepare { instance, .. } => self.check_succession(node, instance),
-            Message::Accept {
-                instance, ballot, ..
-            } if ballot.round == 0 => self.check_round_zero_owner(node, instance, *ballot),
-            Message::Accept {
-                instance, ballot, ..
-            } => {
-                let promises = self
-                    .history(instance)
-                    .and_then(|history| history.promises.get(ballot));
+            Message::Accept { instance, ballot, .. } if ballot.round == 0 => {
+                self.check_round_zero_owner(node, instance, *ballot)
+            }
+            Message::Accept { instance, ballot, .. } => {
+                let promises =
+                    self.history(instance).and_then(|history| history.promises.get(ballot));
                 let promisers = promises.copied().unwrap_or_default();
                 let is_valid = self.quorums.is_phase1(promisers);
                 self.check(Property::AcceptNeedsPromises, is_valid, || {
@@ -343,9 +313,9 @@ impl Invariants<Paxos> for PaxosInvariants {
                     )
                 })
             }
-            Message::Chosen {
-                instance, value, ..
-            } => self.check_reported_is_chosen(node, instance, value.as_ref()),
+            Message::Chosen { instance, value, .. } => {
+                self.check_reported_is_chosen(node, instance, value.as_ref())
+            }
             Message::Promise { .. }
             | Message::Accepted { .. }
             | Message::Reject { .. }
@@ -357,19 +327,11 @@ impl Invariants<Paxos> for PaxosInvariants {
 
     fn told(&mut self, node: NodeId, event: &Event) -> Result<(), Violation> {
         match event {
-            Event::Chosen {
-                instance, value, ..
-            } => self.check_reported_is_chosen(node, instance, Some(value)),
-            Event::Newest {
-                key,
-                version,
-                value,
-                ..
-            } if *version > Version::ZERO => {
-                let instance = Instance {
-                    key: key.clone(),
-                    version: *version,
-                };
+            Event::Chosen { instance, value, .. } => {
+                self.check_reported_is_chosen(node, instance, Some(value))
+            }
+            Event::Newest { key, version, value, .. } if *version > Version::ZERO => {
+                let instance = Instance { key: key.clone(), version: *version };
                 self.check_reported_is_chosen(node, &instance, Some(value))
             }
             Event::Newest { .. }

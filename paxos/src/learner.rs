@@ -48,23 +48,13 @@ impl Paxos {
         let acceptance = self.share_or_copy_value(slot, instance.version, acceptance);
         let value = acceptance.value.clone();
         let version = instance.version;
-        self.slots.set_learned(
-            slot,
-            Some(LearnedValue {
-                version,
-                acceptance,
-            }),
-        );
+        self.slots.set_learned(slot, Some(LearnedValue { version, acceptance }));
         let has_responded = self.complete_proposal(slot, instance, &value, effects);
         // Do not report a version older than the local acceptor's newest acceptance: it may be a
         // duplicate that arrived after `Forget`.
         let is_superseded = self.slots[slot].register.accepted_version() > version;
         if !has_responded && !is_superseded && source != LearnSource::Read {
-            let event = Event::Chosen {
-                token: None,
-                instance: instance.clone(),
-                value,
-            };
+            let event = Event::Chosen { token: None, instance: instance.clone(), value };
             effects.emit_early(event, Early::QuorumHolds);
         }
         self.advance_reads(&instance.key, effects);
@@ -79,18 +69,12 @@ impl Paxos {
         acceptance: Acceptance,
     ) -> Acceptance {
         let local_acceptance =
-            self.slots[slot]
-                .register
-                .acceptance_for(version)
-                .filter(|local_acceptance| {
-                    // Usually both are the same buffer, which has left the cache during the sync.
-                    core::ptr::eq(&local_acceptance.value[..], &acceptance.value[..])
-                        || local_acceptance.value == acceptance.value
-                });
-        let copy_acceptance = || Acceptance {
-            value: kept(&acceptance.value),
-            ..acceptance
-        };
+            self.slots[slot].register.acceptance_for(version).filter(|local_acceptance| {
+                // Usually both are the same buffer, which has left the cache during the sync.
+                core::ptr::eq(&local_acceptance.value[..], &acceptance.value[..])
+                    || local_acceptance.value == acceptance.value
+            });
+        let copy_acceptance = || Acceptance { value: kept(&acceptance.value), ..acceptance };
         local_acceptance.cloned().unwrap_or_else(copy_acceptance)
     }
 
@@ -145,10 +129,7 @@ impl Paxos {
                 value: Some(learned.acceptance.value.clone()),
             }
         } else {
-            Message::Superseded {
-                instance: instance.clone(),
-                by: learned.version,
-            }
+            Message::Superseded { instance: instance.clone(), by: learned.version }
         };
         effects.send_early(to, message, Early::QuorumHolds);
         true

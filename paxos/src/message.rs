@@ -24,10 +24,7 @@ impl Field for Acceptance {
         self.value.put(out);
     }
     fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(Self {
-            ballot: Field::take(input)?,
-            value: Field::take(input)?,
-        })
+        Ok(Self { ballot: Field::take(input)?, value: Field::take(input)? })
     }
 }
 

@@ -12,21 +12,14 @@ const UNIFORM_BACKOFF_MAX: Duration = Duration::from_millis(16);
 
 pub(crate) fn all() -> Vec<PaxosOption> {
     vec![
-        PaxosOption::choice(
-            "backoff",
-            "turns|exponential|uniform|none",
-            |options, value| {
-                options.backoff = match value {
-                    "none" => Backoff::None,
-                    "uniform" => Backoff::Uniform {
-                        low: Duration::ZERO,
-                        high: UNIFORM_BACKOFF_MAX,
-                    },
-                    "exponential" => Backoff::EXPONENTIAL,
-                    _ => Backoff::TURNS,
-                };
-            },
-        ),
+        PaxosOption::choice("backoff", "turns|exponential|uniform|none", |options, value| {
+            options.backoff = match value {
+                "none" => Backoff::None,
+                "uniform" => Backoff::Uniform { low: Duration::ZERO, high: UNIFORM_BACKOFF_MAX },
+                "exponential" => Backoff::EXPONENTIAL,
+                _ => Backoff::TURNS,
+            };
+        }),
         // Turns have no base, so this selects exponential back-off, as it always has.
         PaxosOption::time("backoff_base", |options, value| {
             if let Backoff::Exponential { base, .. } = &mut options.backoff {
@@ -37,9 +30,7 @@ pub(crate) fn all() -> Vec<PaxosOption> {
             matches!(options.backoff, Backoff::Exponential { .. })
         }),
         PaxosOption::time("backoff_max", |options, value| match &mut options.backoff {
-            Backoff::Uniform {
-                high: delay_max, ..
-            }
+            Backoff::Uniform { high: delay_max, .. }
             | Backoff::Exponential { cap: delay_max, .. } => *delay_max = value,
             Backoff::None => {}
         })
@@ -60,9 +51,7 @@ pub(crate) fn all() -> Vec<PaxosOption> {
                 _ => GiveUp::QuorumLost,
             };
         }),
-        PaxosOption::choice("thrifty", "off|on", |options, value| {
-            options.thrifty = value == "on"
-        }),
+        PaxosOption::choice("thrifty", "off|on", |options, value| options.thrifty = value == "on"),
         PaxosOption::number("phase1", |options, value| options.phase1 = Some(value)),
         PaxosOption::number("phase2", |options, value| options.phase2 = Some(value)),
         PaxosOption::time("resend", |options, value| options.resend = value),

@@ -167,20 +167,14 @@ impl Paxos {
             Message::Prepare { instance, ballot } => {
                 self.on_prepare(from, instance, ballot, effects);
             }
-            Message::Promise {
-                instance,
-                ballot,
-                accepted,
-            } => {
+            Message::Promise { instance, ballot, accepted } => {
                 if let Some(slot) = self.slots.find(&instance.key) {
                     self.on_promise(from, slot, instance.version, ballot, accepted, effects);
                 }
             }
-            Message::Accept {
-                instance,
-                ballot,
-                value,
-            } => self.on_accept(from, instance, ballot, value, effects),
+            Message::Accept { instance, ballot, value } => {
+                self.on_accept(from, instance, ballot, value, effects)
+            }
             Message::Accepted { instance, ballot } => {
                 if let Some(slot) = self.slots.find(&instance.key) {
                     self.on_accepted(from, slot, instance.version, ballot, effects);
@@ -189,21 +183,15 @@ impl Paxos {
             Message::Reject { promised, .. } if !promised.is_sound() => {
                 self.counters.refused.unsound_numbers += 1;
             }
-            Message::Reject {
-                instance,
-                ballot,
-                promised,
-            } => {
+            Message::Reject { instance, ballot, promised } => {
                 if let Some(slot) = self.slots.find(&instance.key) {
                     self.resend_chosen_value(from, slot, &instance, ballot, effects);
                     self.on_reject(from, slot, instance.version, ballot, promised, effects);
                 }
             }
-            Message::Chosen {
-                instance,
-                ballot,
-                value,
-            } => self.on_chosen(instance, ballot, value, effects),
+            Message::Chosen { instance, ballot, value } => {
+                self.on_chosen(instance, ballot, value, effects)
+            }
             Message::Superseded { instance, by } => {
                 if let Some(slot) = self.slots.find(&instance.key) {
                     self.on_superseded(slot, instance.version, by, effects);
@@ -216,18 +204,8 @@ impl Paxos {
                 self.on_probe_response(from, read);
             }
             Message::Query { key, read } => self.on_query(from, key, read, effects),
-            Message::Report {
-                key: _,
-                read,
-                version,
-                accepted,
-                chosen,
-            } => {
-                let report = Report {
-                    version,
-                    accepted,
-                    chosen,
-                };
+            Message::Report { key: _, read, version, accepted, chosen } => {
+                let report = Report { version, accepted, chosen };
                 self.on_report(from, read, report, effects);
             }
         }
@@ -235,11 +213,9 @@ impl Paxos {
 
     fn on_request(&mut self, request: Request, effects: &mut Effects<Self>) {
         match request {
-            Request::Propose {
-                token,
-                instance,
-                value,
-            } => self.on_propose(token, instance, value, effects),
+            Request::Propose { token, instance, value } => {
+                self.on_propose(token, instance, value, effects)
+            }
             Request::Read { token, key } => self.on_read(token, key, effects),
             Request::Cancel { token } => self.on_cancel(token, effects),
             Request::Forget { instance } => self.on_forget(&instance),
@@ -263,27 +239,16 @@ impl Paxos {
         }
         peers[..members.count() - 1].sort_unstable_by_key(|node| {
             let is_silent = is_thrifty && self.silent_peers.contains(node);
-            (
-                is_silent,
-                !preferred_peers.has(members, *node),
-                *node < own_id,
-                *node,
-            )
+            (is_silent, !preferred_peers.has(members, *node), *node < own_id, *node)
         });
-        let contacted_count = if is_thrifty {
-            quorum_size
-        } else {
-            members.count()
-        };
+        let contacted_count = if is_thrifty { quorum_size } else { members.count() };
         peers.into_iter().take(contacted_count - 1)
     }
 
     /// The slots of the proposals that satisfy `predicate`, oldest first.
     pub(crate) fn proposals_where(&self, predicate: impl Fn(&Proposal) -> bool) -> Vec<SlotId> {
         let slots = self.proposal_slots.values().copied();
-        slots
-            .filter(|slot| self.slots.proposal(*slot).is_some_and(&predicate))
-            .collect()
+        slots.filter(|slot| self.slots.proposal(*slot).is_some_and(&predicate)).collect()
     }
 
     /// In thrifty mode, marks the peers that are in `contacted_peers` but not in `responders` as silent.
@@ -291,9 +256,8 @@ impl Paxos {
     pub(crate) fn mark_silent_peers(&mut self, contacted_peers: Tally, responders: Tally) {
         if self.config.options().thrifty {
             let members = self.config.quorums().members();
-            let silent_peers = contacted_peers
-                .iter(members)
-                .filter(|node| !responders.has(members, *node));
+            let silent_peers =
+                contacted_peers.iter(members).filter(|node| !responders.has(members, *node));
             self.silent_peers.extend(silent_peers);
         }
     }

@@ -53,11 +53,8 @@ impl Paxos {
         self.counters.preempted += 1;
         proposal.phase = Phase::Waiting;
         proposal.preemption_count = proposal.preemption_count.saturating_add(1);
-        let (proposal_number, rival_ballot, preemption_count) = (
-            proposal.number,
-            proposal.highest_seen_ballot,
-            proposal.preemption_count,
-        );
+        let (proposal_number, rival_ballot, preemption_count) =
+            (proposal.number, proposal.highest_seen_ballot, proposal.preemption_count);
         if self.is_out_of_attempts(slot) {
             self.end_as_undecided(slot, effects);
             return;
@@ -71,10 +68,7 @@ impl Paxos {
 
     fn is_out_of_attempts(&self, slot: SlotId) -> bool {
         let attempts_max = self.config.options().attempts;
-        let attempt_count = self
-            .slots
-            .proposal(slot)
-            .map_or(0, |proposal| proposal.attempt_count);
+        let attempt_count = self.slots.proposal(slot).map_or(0, |proposal| proposal.attempt_count);
         attempts_max.is_some_and(|attempts_max| attempt_count >= attempts_max)
     }
 
@@ -83,11 +77,7 @@ impl Paxos {
         let Some(&slot) = self.proposal_slots.get(&proposal_number) else {
             return;
         };
-        if self
-            .slots
-            .proposal(slot)
-            .is_some_and(|proposal| proposal.phase == Phase::Waiting)
-        {
+        if self.slots.proposal(slot).is_some_and(|proposal| proposal.phase == Phase::Waiting) {
             self.start_phase1(slot, effects);
         }
     }
@@ -159,10 +149,8 @@ impl Paxos {
         }
         let members = self.config.quorums().members().clone();
         for slot in self.proposals_where(|proposal| proposal.contacted_peers.has(&members, node)) {
-            let contacted_peers = self
-                .slots
-                .proposal(slot)
-                .map_or(Tally::EMPTY, |proposal| proposal.contacted_peers);
+            let contacted_peers =
+                self.slots.proposal(slot).map_or(Tally::EMPTY, |proposal| proposal.contacted_peers);
             self.resend_to(slot, |other| !contacted_peers.has(&members, other), effects);
         }
     }
@@ -180,20 +168,13 @@ impl Paxos {
         let Some(proposal) = &mut slot_state.proposal else {
             return;
         };
-        let instance = Instance {
-            key: slot_state.key.clone(),
-            version: proposal.version,
-        };
+        let instance = Instance { key: slot_state.key.clone(), version: proposal.version };
         let ballot = proposal.ballot;
         let (responders, message) = match &proposal.phase {
             Phase::Preparing { promised, .. } => (*promised, Message::Prepare { instance, ballot }),
             Phase::Accepting { value, .. } => {
                 let value = value.clone();
-                let message = Message::Accept {
-                    instance,
-                    ballot,
-                    value,
-                };
+                let message = Message::Accept { instance, ballot, value };
                 (proposal.accepted_by, message)
             }
             Phase::Waiting => return,
@@ -217,11 +198,7 @@ impl Paxos {
         if newer_version <= version || newer_version.0 >= 1 << 62 {
             return; // No correct node sends this.
         }
-        if self
-            .slots
-            .proposal(slot)
-            .is_some_and(|proposal| proposal.version == version)
-        {
+        if self.slots.proposal(slot).is_some_and(|proposal| proposal.version == version) {
             self.supersede(slot, newer_version, effects);
         }
     }
@@ -339,9 +316,7 @@ impl Paxos {
                 let Some(proposal) = self.slots.proposal_mut(slot) else {
                     return;
                 };
-                proposal
-                    .waiters
-                    .retain(|(waiter_token, _)| *waiter_token != token);
+                proposal.waiters.retain(|(waiter_token, _)| *waiter_token != token);
                 // Suspect the acceptors that have not responded, even though the retransmission
                 // timer has not fired: the client's timeout may be shorter than this node's.
                 let (contacted_peers, responders) =

@@ -28,36 +28,18 @@ pub(crate) const OWN_BALLOT_AUTHORITY: Early = Early::Authority(Lsn::ZERO);
 /// A response of the local acceptor. It counts only once the record behind it is durable.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum LocalResponse {
-    Promise {
-        slot: SlotId,
-        version: Version,
-        ballot: Ballot,
-        accepted: Option<Acceptance>,
-    },
-    Acceptance {
-        slot: SlotId,
-        version: Version,
-        ballot: Ballot,
-    },
-    Report {
-        read: crate::message::ReadId,
-        report: crate::reader::Report,
-    },
+    Promise { slot: SlotId, version: Version, ballot: Ballot, accepted: Option<Acceptance> },
+    Acceptance { slot: SlotId, version: Version, ballot: Ballot },
+    Report { read: crate::message::ReadId, report: crate::reader::Report },
 }
 
 /// The phase of a proposal.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Phase {
     /// Phase 1: the promises received so far, and the highest acceptance that they report.
-    Preparing {
-        promised: Tally,
-        highest_acceptance: Option<Acceptance>,
-    },
+    Preparing { promised: Tally, highest_acceptance: Option<Acceptance> },
     /// Phase 2: the only value that this ballot may propose, and whether no promise reported one.
-    Accepting {
-        value: Bytes,
-        is_unconstrained: bool,
-    },
+    Accepting { value: Bytes, is_unconstrained: bool },
     /// No ballot is running: the last one was abandoned, or the first has not started.
     Waiting,
 }
@@ -119,10 +101,7 @@ impl Slot {
     }
 
     pub(crate) fn instance(&self, version: Version) -> Instance {
-        Instance {
-            key: self.key.clone(),
-            version,
-        }
+        Instance { key: self.key.clone(), version }
     }
 }
 
@@ -149,11 +128,8 @@ impl Paxos {
             }
             if let Some(pending_proposal) = self.slots.proposal_mut(slot) {
                 if pending_proposal.version == instance.version {
-                    pending_proposal
-                        .waiters
-                        .push((token, pending_proposal.value == value));
-                    self.pending_requests
-                        .insert(token, PendingOperation::Proposal(slot));
+                    pending_proposal.waiters.push((token, pending_proposal.value == value));
+                    self.pending_requests.insert(token, PendingOperation::Proposal(slot));
                     return;
                 }
                 // The application proposes this version, so it knows that the older one is chosen.
@@ -166,8 +142,7 @@ impl Paxos {
             return;
         }
         let slot = existing_slot.unwrap_or_else(|| self.slots.find_or_create(&instance.key));
-        self.pending_requests
-            .insert(token, PendingOperation::Proposal(slot));
+        self.pending_requests.insert(token, PendingOperation::Proposal(slot));
         self.start_proposal(slot, instance.version, value, Some(token), effects);
     }
 
@@ -274,14 +249,10 @@ impl Paxos {
         // proposal of this incarnation has used.
         let should_outrank =
             proposal.preemption_count == 0 || self.config.options().ballots == Ballots::Outrank;
-        proposal.highest_seen_ballot = proposal
-            .highest_seen_ballot
-            .max(slot_state.register.promised_for(version));
-        let ballot_to_exceed = if should_outrank {
-            proposal.highest_seen_ballot
-        } else {
-            Ballot::ZERO
-        };
+        proposal.highest_seen_ballot =
+            proposal.highest_seen_ballot.max(slot_state.register.promised_for(version));
+        let ballot_to_exceed =
+            if should_outrank { proposal.highest_seen_ballot } else { Ballot::ZERO };
         let Some(ballot) = proposal.ballot.above(ballot_to_exceed) else {
             self.end_as_exhausted(slot, effects);
             return;
@@ -290,10 +261,7 @@ impl Paxos {
         proposal.attempt_count += 1;
         proposal.retransmission_count.0 = 0;
         proposal.rejected_by = Tally::EMPTY;
-        proposal.phase = Phase::Preparing {
-            promised: Tally::EMPTY,
-            highest_acceptance: None,
-        };
+        proposal.phase = Phase::Preparing { promised: Tally::EMPTY, highest_acceptance: None };
         self.counters.rounds += 1;
         let instance = slot_state.instance(version);
         let verdict = self.prepare_local(slot, &instance, ballot, effects);
@@ -372,11 +340,7 @@ impl Paxos {
         let Some(proposal) = self.slots[slot].current_proposal(version, ballot) else {
             return; // The ballot was abandoned, or the proposal has ended.
         };
-        let Phase::Preparing {
-            promised,
-            highest_acceptance,
-        } = &mut proposal.phase
-        else {
+        let Phase::Preparing { promised, highest_acceptance } = &mut proposal.phase else {
             return; // Phase 1 is over, so further promises do not matter.
         };
         if !promised.add(quorums.members(), from) {
@@ -385,9 +349,7 @@ impl Paxos {
         // Adopt the value of the highest ballot, whatever the order in which the promises arrive
         // [Lamport01 §2.2, P2c].
         let is_higher = accepted.as_ref().map(|acceptance| acceptance.ballot)
-            > highest_acceptance
-                .as_ref()
-                .map(|acceptance| acceptance.ballot);
+            > highest_acceptance.as_ref().map(|acceptance| acceptance.ballot);
         if is_higher && !(adopts_first_value && highest_acceptance.is_some()) {
             *highest_acceptance = accepted;
         }
@@ -411,10 +373,7 @@ impl Paxos {
             return;
         };
         // A second phase 2 could offer another value under the same ballot [Lamport01 §2.2].
-        assert!(
-            !matches!(proposal.phase, Phase::Accepting { .. }),
-            "one value per ballot"
-        );
+        assert!(!matches!(proposal.phase, Phase::Accepting { .. }), "one value per ballot");
         let is_unconstrained = highest_acceptance.is_none();
         let value = highest_acceptance
             .map_or_else(|| proposal.value.clone(), |acceptance| acceptance.value);
@@ -424,20 +383,13 @@ impl Paxos {
         if !mixes_ballots {
             proposal.accepted_by = Tally::EMPTY;
         }
-        proposal.phase = Phase::Accepting {
-            value: value.clone(),
-            is_unconstrained,
-        };
+        proposal.phase = Phase::Accepting { value: value.clone(), is_unconstrained };
         proposal.retransmission_count.0 = 0;
         let (version, ballot) = (proposal.version, proposal.ballot);
         let instance = self.slots[slot].instance(version);
         let verdict = self.accept_local(slot, &instance, ballot, &value, effects);
         if !matches!(verdict, Verdict::Superseded { .. }) {
-            let message = Message::Accept {
-                instance,
-                ballot,
-                value,
-            };
+            let message = Message::Accept { instance, ballot, value };
             self.send_phase_request(slot, promised_by, &message, effects);
             self.arm_resend_timer(slot, effects);
         }
@@ -483,11 +435,7 @@ impl Paxos {
         let Some(proposal) = self.slots[slot].current_proposal(version, ballot) else {
             return; // The ballot was abandoned, or the proposal has ended.
         };
-        let Phase::Accepting {
-            value,
-            is_unconstrained,
-        } = &proposal.phase
-        else {
+        let Phase::Accepting { value, is_unconstrained } = &proposal.phase else {
             return; // This proposer has abandoned the ballot.
         };
         if proposal.accepted_by.add(quorums.members(), from)
@@ -498,13 +446,7 @@ impl Paxos {
             self.grant_round_zero(slot, version, is_unconstrained);
             self.broadcast_chosen(slot, &instance, &value, effects);
             let acceptance = Acceptance { ballot, value };
-            self.learn(
-                slot,
-                &instance,
-                acceptance,
-                LearnSource::LocalQuorum,
-                effects,
-            );
+            self.learn(slot, &instance, acceptance, LearnSource::LocalQuorum, effects);
         }
     }
 
@@ -522,11 +464,8 @@ impl Paxos {
         };
         let (ballot, members) = (proposal.ballot, self.config.quorums().members());
         let has_no_competitor = is_uncontended(ballot) && proposal.rejected_by == Tally::EMPTY;
-        let value_holders = if has_no_competitor {
-            proposal.contacted_peers
-        } else {
-            proposal.accepted_by
-        };
+        let value_holders =
+            if has_no_competitor { proposal.contacted_peers } else { proposal.accepted_by };
         for node in members.others(self.config.node()) {
             let message = Message::Chosen {
                 instance: instance.clone(),
@@ -545,17 +484,10 @@ impl Paxos {
     ) {
         let own_id = self.config.node();
         match response {
-            LocalResponse::Promise {
-                slot,
-                version,
-                ballot,
-                accepted,
-            } => self.on_promise(own_id, slot, version, ballot, accepted, effects),
-            LocalResponse::Acceptance {
-                slot,
-                version,
-                ballot,
-            } => {
+            LocalResponse::Promise { slot, version, ballot, accepted } => {
+                self.on_promise(own_id, slot, version, ballot, accepted, effects)
+            }
+            LocalResponse::Acceptance { slot, version, ballot } => {
                 self.on_accepted(own_id, slot, version, ballot, effects);
             }
             LocalResponse::Report { read, report } => self.on_report(own_id, read, report, effects),

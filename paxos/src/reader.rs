@@ -95,14 +95,8 @@ enum ReadDecision {
 
 impl Read {
     fn newest_accepted_version(&self) -> Version {
-        let acceptances = self
-            .reports
-            .iter()
-            .filter_map(|(_, report)| report.accepted.as_ref());
-        acceptances
-            .map(|(version, _)| *version)
-            .max()
-            .unwrap_or_default()
+        let acceptances = self.reports.iter().filter_map(|(_, report)| report.accepted.as_ref());
+        acceptances.map(|(version, _)| *version).max().unwrap_or_default()
     }
 
     /// The reported acceptances of `version`, each with whether its sender knows that it is chosen.
@@ -122,19 +116,12 @@ impl Paxos {
             return;
         }
         let read_number = self.allocate_operation_number();
-        self.pending_requests
-            .insert(token, PendingOperation::Read(read_number));
-        self.read_numbers_by_key
-            .get_or_default(key.clone())
-            .push(read_number);
+        self.pending_requests.insert(token, PendingOperation::Read(read_number));
+        self.read_numbers_by_key.get_or_default(key.clone()).push(read_number);
         let read = Read {
             key,
             token,
-            id: ReadId {
-                boot: self.boot,
-                number: read_number,
-                round: 0,
-            },
+            id: ReadId { boot: self.boot, number: read_number, round: 0 },
             chosen_floor: Version::ZERO,
             contacted_peers: Tally::EMPTY,
             responders: Tally::EMPTY,
@@ -179,13 +166,8 @@ impl Paxos {
         self.set_retransmit_timer(Timer::Ask(read_number), report.value_len(), 0, effects);
         if effects.last() > effects.durable() {
             // The local report may include state that is not yet durable, so count it later.
-            self.unsynced_responses.push(
-                effects.last(),
-                LocalResponse::Report {
-                    read: read_id,
-                    report,
-                },
-            );
+            self.unsynced_responses
+                .push(effects.last(), LocalResponse::Report { read: read_id, report });
         } else {
             self.on_report(own_id, read_id, report, effects);
         }
@@ -198,20 +180,15 @@ impl Paxos {
         let register = slot.map(|slot| &slot.register);
         let accepted = register.and_then(|register| register.accepted.clone());
         let version = register.map_or(Version::ZERO, |register| register.version);
-        let newest_accepted_version = accepted
-            .as_ref()
-            .map_or(Version::ZERO, |(accepted_version, _)| *accepted_version);
+        let newest_accepted_version =
+            accepted.as_ref().map_or(Version::ZERO, |(accepted_version, _)| *accepted_version);
         match slot.and_then(|slot| slot.learned.as_ref()) {
             Some(learned) if learned.version >= newest_accepted_version => Report {
                 version: version.max(learned.version),
                 accepted: Some((learned.version, learned.acceptance.clone())),
                 chosen: true,
             },
-            _ => Report {
-                version,
-                accepted,
-                chosen: false,
-            },
+            _ => Report { version, accepted, chosen: false },
         }
     }
 
@@ -222,18 +199,8 @@ impl Paxos {
         read_id: ReadId,
         effects: &mut Effects<Self>,
     ) {
-        let Report {
-            version,
-            accepted,
-            chosen,
-        } = self.local_report(&key);
-        let message = Message::Report {
-            key,
-            read: read_id,
-            version,
-            accepted,
-            chosen,
-        };
+        let Report { version, accepted, chosen } = self.local_report(&key);
+        let message = Message::Report { key, read: read_id, version, accepted, chosen };
         effects.send(from, message);
     }
 
@@ -245,21 +212,15 @@ impl Paxos {
         effects: &mut Effects<Self>,
     ) {
         let is_valid = report.version.0 < 1 << 62
-            && report
-                .accepted
-                .as_ref()
-                .is_none_or(|(version, acceptance)| {
-                    *version <= report.version && is_valid_proposal(*version, acceptance.ballot)
-                });
+            && report.accepted.as_ref().is_none_or(|(version, acceptance)| {
+                *version <= report.version && is_valid_proposal(*version, acceptance.ballot)
+            });
         if !is_valid {
             self.counters.refused.unsound_numbers += 1;
             return;
         }
         let members = self.config.quorums().members();
-        let Some(read) = self
-            .reads
-            .get_mut(&read_id.number)
-            .filter(|read| read.id == read_id)
+        let Some(read) = self.reads.get_mut(&read_id.number).filter(|read| read.id == read_id)
         else {
             return; // The report is for an older round or incarnation, or a finished read.
         };
@@ -284,10 +245,8 @@ impl Paxos {
         if newest_accepted_version == Version::ZERO {
             return ReadDecision::NothingChosen;
         }
-        let highest_acceptance = read
-            .acceptances(newest_accepted_version)
-            .map(|(acceptance, _)| acceptance)
-            .max();
+        let highest_acceptance =
+            read.acceptances(newest_accepted_version).map(|(acceptance, _)| acceptance).max();
         let highest_acceptance =
             highest_acceptance.expect("somebody has accepted the newest version");
         // Rule 2: a phase 2 quorum reports one ballot, or an acceptor knows the outcome.
@@ -347,10 +306,7 @@ impl Paxos {
             }
             ReadDecision::NewRound { floor } => self.start_read_round(read_number, floor, effects),
             ReadDecision::MaybeChosen(..) => {
-                let read = self
-                    .reads
-                    .get_mut(&read_number)
-                    .expect("it is under review");
+                let read = self.reads.get_mut(&read_number).expect("it is under review");
                 if !read.is_awaiting_proposer && !read.is_repairing {
                     read.is_awaiting_proposer = true;
                     let repair_delay = self.config.options().repair;
@@ -381,11 +337,7 @@ impl Paxos {
         }
         if let ReadDecision::MaybeChosen(version, value) = self.decide_read(read) {
             let slot = self.slots.find_or_create(&read.key);
-            if self
-                .slots
-                .proposal(slot)
-                .is_some_and(|proposal| proposal.version != version)
-            {
+            if self.slots.proposal(slot).is_some_and(|proposal| proposal.version != version) {
                 self.start_read_round(read_number, Version::ZERO, effects);
                 return;
             }
@@ -462,11 +414,8 @@ impl Paxos {
 
     fn reads_awaiting_repair(&self, key: &Key) -> Vec<u64> {
         let read_numbers = self.pending_read_numbers(key).iter();
-        let awaits_repair = |read_number: &&u64| {
-            self.reads
-                .get(read_number)
-                .is_some_and(|read| read.is_repairing)
-        };
+        let awaits_repair =
+            |read_number: &&u64| self.reads.get(read_number).is_some_and(|read| read.is_repairing);
         read_numbers.filter(awaits_repair).copied().collect()
     }
 
@@ -489,12 +438,7 @@ impl Paxos {
         effects: &mut Effects<Self>,
     ) {
         if let Some(Read { key, token, .. }) = self.remove_read(read_number, effects) {
-            let event = Event::Newest {
-                token,
-                key,
-                version,
-                value,
-            };
+            let event = Event::Newest { token, key, version, value };
             effects.emit_early(event, Early::QuorumHolds);
         }
     }
@@ -505,10 +449,7 @@ impl Paxos {
         };
         self.mark_silent_peers(read.contacted_peers, read.responders);
         if let Some(slot) = self.slots.find(&read.key)
-            && self
-                .slots
-                .proposal(slot)
-                .is_some_and(|proposal| proposal.waiters.is_empty())
+            && self.slots.proposal(slot).is_some_and(|proposal| proposal.waiters.is_empty())
             && !self.has_reads_awaiting_repair(&read.key)
         {
             self.remove_proposal(slot, effects);

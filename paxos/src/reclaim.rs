@@ -66,26 +66,20 @@ impl Paxos {
         effects: &mut Effects<Paxos>,
     ) -> Option<Lsn> {
         let (first_slot, before_lsn, debt_bytes) = match self.reclaim_cursor.take() {
-            Some(ReclaimCursor {
-                visited_slot_count,
-                before_lsn,
-                debt_bytes,
-            }) => (visited_slot_count, before_lsn, *debt_bytes),
+            Some(ReclaimCursor { visited_slot_count, before_lsn, debt_bytes }) => {
+                (visited_slot_count, before_lsn, *debt_bytes)
+            }
             None => (0, before_lsn, 0),
         };
-        let due_bytes = debt_bytes
-            .saturating_sub(MIN_STEP_BYTES)
-            .min(MAX_CALL_BYTES);
+        let due_bytes = debt_bytes.saturating_sub(MIN_STEP_BYTES).min(MAX_CALL_BYTES);
         let (mut rewritten_count, mut work_bytes) = (0, 0);
         for (visited_in_call, slot_index) in (first_slot..self.slots.len()).enumerate() {
             let Slot { key, register, .. } = &mut self.slots[SlotId(slot_index)];
             if register.oldest_record.0 < before_lsn {
                 register.rewrite(key, effects);
                 rewritten_count += 1;
-                let value_len = register
-                    .accepted
-                    .as_ref()
-                    .map(|(_, acceptance)| acceptance.value.len());
+                let value_len =
+                    register.accepted.as_ref().map(|(_, acceptance)| acceptance.value.len());
                 work_bytes += RECORD_OVERHEAD_BYTES + key.len() + value_len.unwrap_or_default();
             } else {
                 // Visiting a register also counts as work.
@@ -95,15 +89,10 @@ impl Paxos {
                 || visited_in_call >= min_rewrites.saturating_mul(16))
                 && work_bytes >= due_bytes
             {
-                let (visited_slot_count, debt_bytes) = (
-                    slot_index + 1,
-                    IgnoredInEq(debt_bytes.saturating_sub(work_bytes)),
-                );
-                self.reclaim_cursor = Some(ReclaimCursor {
-                    visited_slot_count,
-                    before_lsn,
-                    debt_bytes,
-                });
+                let (visited_slot_count, debt_bytes) =
+                    (slot_index + 1, IgnoredInEq(debt_bytes.saturating_sub(work_bytes)));
+                self.reclaim_cursor =
+                    Some(ReclaimCursor { visited_slot_count, before_lsn, debt_bytes });
                 return None;
             }
         }
@@ -119,10 +108,7 @@ impl Register {
         let mut first_lsn = None;
         if let Some((version, acceptance)) = &self.accepted {
             first_lsn = Some(effects.persist(Record::Accepted {
-                instance: Instance {
-                    key: key.clone(),
-                    version: *version,
-                },
+                instance: Instance { key: key.clone(), version: *version },
                 ballot: acceptance.ballot,
                 value: acceptance.value.clone(),
             }));
@@ -133,10 +119,7 @@ impl Register {
             });
         if !acceptance_implies_promise && self.promised > Ballot::ZERO {
             let lsn = effects.persist(Record::Promised {
-                instance: Instance {
-                    key: key.clone(),
-                    version: self.version,
-                },
+                instance: Instance { key: key.clone(), version: self.version },
                 ballot: self.promised,
             });
             first_lsn = first_lsn.or(Some(lsn));

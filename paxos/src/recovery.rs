@@ -38,13 +38,9 @@ impl RegisterRecovery for Paxos {
                 return Err(key.clone());
             }
         }
-        let records = newest_by_key
-            .into_iter()
-            .map(|(key, (version, acceptance))| Record::Accepted {
-                instance: Instance {
-                    key: key.clone(),
-                    version: *version,
-                },
+        let records =
+            newest_by_key.into_iter().map(|(key, (version, acceptance))| Record::Accepted {
+                instance: Instance { key: key.clone(), version: *version },
                 ballot: INITIAL_BALLOT,
                 value: acceptance.value.clone(),
             });
@@ -60,14 +56,8 @@ mod tests {
 
     fn accepted_record(key: &'static str, version: u64, round: u64, value: &'static str) -> Record {
         Record::Accepted {
-            instance: Instance {
-                key: key.into(),
-                version: Version(version),
-            },
-            ballot: Ballot {
-                round,
-                ..INITIAL_BALLOT
-            },
+            instance: Instance { key: key.into(), version: Version(version) },
+            ballot: Ballot { round, ..INITIAL_BALLOT },
             value: value.into(),
         }
     }
@@ -82,14 +72,8 @@ mod tests {
     #[test]
     fn each_key_takes_the_highest_version_and_then_the_highest_ballot() {
         let nodes = [
-            recover_node(&[
-                accepted_record("a", 2, 1, "new"),
-                accepted_record("b", 1, 2, "old"),
-            ]),
-            recover_node(&[
-                accepted_record("a", 1, 9, "old"),
-                accepted_record("b", 1, 3, "new"),
-            ]),
+            recover_node(&[accepted_record("a", 2, 1, "new"), accepted_record("b", 1, 2, "old")]),
+            recover_node(&[accepted_record("a", 1, 9, "old"), accepted_record("b", 1, 3, "new")]),
             recover_node(&[accepted_record("c", 4, 7, "new")]),
         ];
         let expected_records = [("a", 2), ("b", 1), ("c", 4)]

@@ -66,10 +66,7 @@ impl Slots {
             }
             let key = kept(key);
             self.ids.insert(&key, next_id);
-            self.pages[next_id / PAGE_SLOTS].push(Slot {
-                key,
-                ..Slot::default()
-            });
+            self.pages[next_id / PAGE_SLOTS].push(Slot { key, ..Slot::default() });
             SlotId(next_id)
         })
     }

@@ -149,10 +149,8 @@ impl Paxos {
                 continue;
             };
             let slot_state = &mut self.slots[slot];
-            let Some(proposal) = slot_state
-                .proposal
-                .as_mut()
-                .filter(|proposal| proposal.attempt_count == 0)
+            let Some(proposal) =
+                slot_state.proposal.as_mut().filter(|proposal| proposal.attempt_count == 0)
             else {
                 continue;
             };
@@ -180,11 +178,7 @@ impl Paxos {
         if !proposal_count.is_power_of_two() && !proposal_count.is_multiple_of(PROBE_INTERVAL_MAX) {
             return;
         }
-        let read_id = ReadId {
-            boot: self.boot,
-            number: PROBE_READ_NUMBER,
-            round: PROBE_ROUND,
-        };
+        let read_id = ReadId { boot: self.boot, number: PROBE_READ_NUMBER, round: PROBE_ROUND };
         for node in self.config.quorums().members().others(self.config.node()) {
             if !self.sticky_negotiation.confirmed_peers.contains(&node) {
                 let key = Key::new();
@@ -201,10 +195,7 @@ impl Paxos {
         self.sticky_negotiation.record_consent(from, true);
         let consent = Message::Report {
             key: Key::new(),
-            read: ReadId {
-                round: CONSENT_ROUND,
-                ..read_id
-            },
+            read: ReadId { round: CONSENT_ROUND, ..read_id },
             version: Version::ZERO,
             accepted: None,
             chosen: false,
@@ -214,8 +205,7 @@ impl Paxos {
 
     pub(crate) fn on_probe_response(&mut self, from: NodeId, read_id: ReadId) {
         if read_id.boot == self.boot {
-            self.sticky_negotiation
-                .record_consent(from, read_id.round == CONSENT_ROUND);
+            self.sticky_negotiation.record_consent(from, read_id.round == CONSENT_ROUND);
         }
     }
 }

@@ -23,10 +23,8 @@ impl Paxos {
             let (proposal_number, rival_ballot) = (proposal.number, proposal.highest_seen_ballot);
             if rival_ballot.round > u64::from(slot_state.seniority) && self.yields_to(rival_ballot)
             {
-                return effects.set_timer(
-                    Timer::Retry(proposal_number),
-                    self.retry_delay(rival_ballot, 0),
-                );
+                return effects
+                    .set_timer(Timer::Retry(proposal_number), self.retry_delay(rival_ballot, 0));
             }
         }
         self.start_phase1(slot, effects);
@@ -64,14 +62,9 @@ impl Paxos {
         let waiting_slots = self.proposals_where(|proposal| {
             proposal.phase == Phase::Waiting && proposal.highest_seen_ballot.node == node
         });
-        for proposal in waiting_slots
-            .into_iter()
-            .filter_map(|slot| self.slots.proposal(slot))
-        {
-            effects.set_timer(
-                Timer::Retry(proposal.number),
-                backoff.wait(proposal.preemption_count),
-            );
+        for proposal in waiting_slots.into_iter().filter_map(|slot| self.slots.proposal(slot)) {
+            effects
+                .set_timer(Timer::Retry(proposal.number), backoff.wait(proposal.preemption_count));
         }
     }
 }

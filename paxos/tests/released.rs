@@ -13,10 +13,7 @@ mod planted_bugs {
     fn paxos_fault_is_an_alias_of_planted_bug() {
         let fault: Fault = Fault::PromiseBeforeDisk;
         assert!(Fault::ALL.contains(&fault));
-        let options = paxos::Options {
-            fault: Some(fault),
-            ..paxos::Options::default()
-        };
+        let options = paxos::Options { fault: Some(fault), ..paxos::Options::default() };
         assert_eq!(options.fault, Some(paxos::PlantedBug::PromiseBeforeDisk));
     }
 }
@@ -68,45 +65,19 @@ mod front {
         let Acceptance { ballot, value } = it;
     }
     fn read_id(it: ReadId) {
-        let ReadId {
-            boot,
-            number,
-            round,
-        } = it;
+        let ReadId { boot, number, round } = it;
     }
     fn message(it: Message) {
         match it {
             Message::Prepare { instance, ballot } => {}
-            Message::Promise {
-                instance,
-                ballot,
-                accepted,
-            } => {}
-            Message::Accept {
-                instance,
-                ballot,
-                value,
-            } => {}
+            Message::Promise { instance, ballot, accepted } => {}
+            Message::Accept { instance, ballot, value } => {}
             Message::Accepted { instance, ballot } => {}
-            Message::Reject {
-                instance,
-                ballot,
-                promised,
-            } => {}
-            Message::Chosen {
-                instance,
-                ballot,
-                value,
-            } => {}
+            Message::Reject { instance, ballot, promised } => {}
+            Message::Chosen { instance, ballot, value } => {}
             Message::Superseded { instance, by } => {}
             Message::Query { key, read } => {}
-            Message::Report {
-                key,
-                read,
-                version,
-                accepted,
-                chosen,
-            } => {}
+            Message::Report { key, read, version, accepted, chosen } => {}
         }
     }
     fn timer(it: Timer) {
@@ -119,11 +90,7 @@ mod front {
     fn record(it: Record) {
         match it {
             Record::Promised { instance, ballot } => {}
-            Record::Accepted {
-                instance,
-                ballot,
-                value,
-            } => {}
+            Record::Accepted { instance, ballot, value } => {}
         }
     }
     fn status(it: Status) {
@@ -141,12 +108,7 @@ mod front {
         } = it;
     }
     fn refused(it: Refused) {
-        let Refused {
-            foreign_ballots,
-            unsound_numbers,
-            second_values,
-            strangers,
-        } = it;
+        let Refused { foreign_ballots, unsound_numbers, second_values, strangers } = it;
     }
 }
 

@@ -115,8 +115,7 @@ impl NodeProcesses {
     fn start(&mut self, node: usize) -> Result<(), Box<dyn Error>> {
         let mut command = Command::new(env::current_exe()?);
         command.arg(&self.dir).arg(&self.addresses);
-        self.children
-            .push(Process::spawn(command.arg(node.to_string())));
+        self.children.push(Process::spawn(command.arg(node.to_string())));
         Ok(())
     }
 
@@ -138,20 +137,13 @@ async fn measure_catch_up(state_mib: usize) -> Result<(), Box<dyn Error>> {
     let dir = env::current_dir()?.join(format!("target/catch-up-{}", std::process::id()));
     let cluster = open_cluster(&dir, &addresses)?;
     let address_texts: Vec<_> = addresses.iter().map(SocketAddr::to_string).collect();
-    let mut nodes = NodeProcesses {
-        dir,
-        addresses: address_texts.join(","),
-        children: Vec::new(),
-    };
+    let mut nodes = NodeProcesses { dir, addresses: address_texts.join(","), children: Vec::new() };
     nodes.start(1)?;
     nodes.start(2)?;
     let client = cluster.client()?;
     let started_at = Instant::now();
     fill_state(&client, (state_mib << 20) / VALUE_BYTES).await?;
-    println!(
-        "filled with {state_mib} MiB in {:.1?}",
-        started_at.elapsed()
-    );
+    println!("filled with {state_mib} MiB in {:.1?}", started_at.elapsed());
 
     let load = Load::start(&client).await?;
     // Nodes 1 and 2 may still be storing the initial state.
@@ -192,10 +184,7 @@ async fn measure_catch_up(state_mib: usize) -> Result<(), Box<dyn Error>> {
     println!("after   {}", load.take_summary());
     println!("memory of nodes 1, 2, 3: {}", nodes.peak_memory());
     let leader_status = client.inspect(NodeId(1), TIMEOUT).await?;
-    let term = leader_status
-        .split("term: ")
-        .nth(1)
-        .and_then(|rest| rest.split(',').next());
+    let term = leader_status.split("term: ").nth(1).and_then(|rest| rest.split(',').next());
     println!("term {} in the end", term.unwrap_or("unknown"));
     load.stop();
     Ok(())
@@ -216,10 +205,7 @@ async fn fill_state(client: &Client, value_count: usize) -> Result<(), Box<dyn E
             for key in (task_index..value_count).step_by(8) {
                 let mut value = vec![key as u8; VALUE_BYTES];
                 value[..4].copy_from_slice(&(key as u32).to_le_bytes());
-                session
-                    .call(value)
-                    .await
-                    .map_err(|error| error.to_string())?;
+                session.call(value).await.map_err(|error| error.to_string())?;
             }
             Ok::<_, String>(())
         }));
@@ -238,10 +224,7 @@ struct Load {
 
 impl Load {
     async fn start(client: &Client) -> Result<Self, Box<dyn Error>> {
-        let load = Self {
-            latencies: Arc::default(),
-            is_stopping: Arc::default(),
-        };
+        let load = Self { latencies: Arc::default(), is_stopping: Arc::default() };
         for client_index in 0..CLIENT_COUNT {
             let mut session = client.session(TIMEOUT).await?;
             let (latencies, is_stopping) =
@@ -254,10 +237,7 @@ impl Load {
                     if let Err(error) = session.call(body.clone()).await {
                         eprintln!("a client's call: {error}");
                     }
-                    latencies
-                        .lock()
-                        .expect("no panic")
-                        .push(started_at.elapsed());
+                    latencies.lock().expect("no panic").push(started_at.elapsed());
                 }
             });
         }
@@ -290,10 +270,7 @@ mod tests {
 
     #[test]
     fn interval_without_completed_calls_has_no_latency() {
-        let load = Load {
-            latencies: Arc::default(),
-            is_stopping: Arc::default(),
-        };
+        let load = Load { latencies: Arc::default(), is_stopping: Arc::default() };
         assert_eq!(load.take_summary(), "no call has ended");
         let latency = Duration::from_millis(2);
         load.latencies.lock().expect("no panic").push(latency);

@@ -93,9 +93,7 @@ impl Application for Queue {
 
     fn read(&self, jobs_max: usize) -> Jobs {
         let oldest_jobs = self.waiting.iter().take(jobs_max);
-        oldest_jobs
-            .map(|(number, job)| (*number, job.clone()))
-            .collect()
+        oldest_jobs.map(|(number, job)| (*number, job.clone())).collect()
     }
 }
 
@@ -154,10 +152,7 @@ impl Worker {
         // Read before the query: a job that the reply lacks is in a later entry.
         let applied_before_read = self.watch.progress().applied;
         let Some(job) = self.queue.read(&1).await?.pop_first() else {
-            let applied = self
-                .watch
-                .wait_until_applied(applied_before_read.next())
-                .await;
+            let applied = self.watch.wait_until_applied(applied_before_read.next()).await;
             return applied.map(drop).ok_or("the node has stopped".into());
         };
         // Spawn the job, so that cancellation leaves it neither half done nor unreported.
@@ -242,10 +237,7 @@ mod tests {
         let temp_file = tempfile::NamedTempFile::new().unwrap();
         let runs_file = temp_file.path();
         let mut queue = Queue::default();
-        queue.apply(Command::Add(format!(
-            "echo $JOB >> {}",
-            runs_file.display()
-        )));
+        queue.apply(Command::Add(format!("echo $JOB >> {}", runs_file.display())));
         let job = queue.read(1).pop_first().unwrap();
         let queue = RefCell::new(queue);
         let failures = [SessionError::Unknown, SessionError::Refused(Refusal::Busy)];
@@ -257,9 +249,7 @@ mod tests {
             }
             (None, _) => panic!("expected `Finish`"),
         };
-        run_job(job, Epoch::of_term(1), record_completion)
-            .await
-            .unwrap();
+        run_job(job, Epoch::of_term(1), record_completion).await.unwrap();
         assert_eq!(queue.borrow().read(1), Jobs::new());
         assert_eq!(fs::read_to_string(runs_file).unwrap(), "1\n");
         assert_eq!(failures.borrow().len(), 0);

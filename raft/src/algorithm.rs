@@ -86,11 +86,7 @@ impl Options {
     /// `min_timeout`: the proportions of the defaults.
     #[must_use]
     pub fn with_election_timeout(self, min_timeout: Duration) -> Self {
-        Self {
-            election_timeout: min_timeout..=min_timeout * 2,
-            heartbeat: min_timeout / 3,
-            ..self
-        }
+        Self { election_timeout: min_timeout..=min_timeout * 2, heartbeat: min_timeout / 3, ..self }
     }
 
     /// Sets one option by name, in the syntax of a scenario's first step: `pre_vote=off`,
@@ -121,25 +117,15 @@ impl Algorithm for Raft {
     type Invariants = RaftInvariants;
 
     fn never_busy(config: Config) -> Config {
-        Config {
-            uncommitted_bytes_max: usize::MAX,
-            ..config
-        }
+        Config { uncommitted_bytes_max: usize::MAX, ..config }
     }
 
     fn config(options: &Options, members: &Members, node: NodeId) -> Result<Config, String> {
         let voters: Vec<Member> = members
             .iter()
-            .map(|node| Member {
-                node,
-                disk: DiskId::default(),
-                context: Bytes::new(),
-            })
+            .map(|node| Member { node, disk: DiskId::default(), context: Bytes::new() })
             .collect();
-        let membership = Membership {
-            voters,
-            ..Membership::default()
-        };
+        let membership = Membership { voters, ..Membership::default() };
         let config = Config {
             election_timeout: options.election_timeout.clone(),
             heartbeat: options.heartbeat,
@@ -165,9 +151,7 @@ impl Algorithm for Raft {
             ("unrest", options.unrest.every > 0),
         ];
         let ignored_fields = fields.iter().filter(|(_, is_set)| is_nested && *is_set);
-        ignored_fields
-            .map(|(name, _)| String::from(*name))
-            .collect()
+        ignored_fields.map(|(name, _)| String::from(*name)).collect()
     }
 
     fn named_options() -> Vec<consensus_core::options::NamedOption<Options>> {
@@ -199,10 +183,7 @@ impl Algorithm for Raft {
 
     /// Reserves half of a message for framing, which can be as large as short commands.
     fn within(options: Options, message_bytes: usize) -> Options {
-        Options {
-            append_bytes_max: options.append_bytes_max.min(message_bytes / 2),
-            ..options
-        }
+        Options { append_bytes_max: options.append_bytes_max.min(message_bytes / 2), ..options }
     }
 
     fn draw(_: &Members, rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Options {
@@ -217,30 +198,11 @@ impl Algorithm for Raft {
             check_quorum: true,
             lease_percent: (rng(0..=2) == 0).then(|| rng(20..=80) as u8),
             parallel_write: rng(0..=3) > 0,
-            append_bytes_max: if rng(0..=1) == 0 {
-                1 << 20
-            } else {
-                rng(1..=300) as usize
-            },
-            inflight_appends_max: if rng(0..=1) == 0 {
-                256
-            } else {
-                rng(1..=4) as usize
-            },
-            keep_bytes: if rng(0..=1) == 0 {
-                0
-            } else {
-                rng(0..=2_000) as usize
-            },
-            snapshot_bytes: if rng(0..=2) == 0 {
-                0
-            } else {
-                rng(30..=1_000) as usize
-            },
-            unrest: Churn {
-                every: if rng(0..=1) == 0 { 0 } else { rng(5..=40) },
-                voters: false,
-            },
+            append_bytes_max: if rng(0..=1) == 0 { 1 << 20 } else { rng(1..=300) as usize },
+            inflight_appends_max: if rng(0..=1) == 0 { 256 } else { rng(1..=4) as usize },
+            keep_bytes: if rng(0..=1) == 0 { 0 } else { rng(0..=2_000) as usize },
+            snapshot_bytes: if rng(0..=2) == 0 { 0 } else { rng(30..=1_000) as usize },
+            unrest: Churn { every: if rng(0..=1) == 0 { 0 } else { rng(5..=40) }, voters: false },
             reads_anywhere: rng(0..=1) == 0,
             #[cfg(feature = "faults")]
             fault: None,
@@ -251,10 +213,7 @@ impl Algorithm for Raft {
         cluster_options: &Options,
         rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
     ) -> Options {
-        let mut options = Options {
-            unrest: Churn::default(),
-            ..cluster_options.clone()
-        };
+        let mut options = Options { unrest: Churn::default(), ..cluster_options.clone() };
         if rng(0..=1) == 0 {
             return options;
         }
@@ -377,10 +336,7 @@ impl Algorithm for Raft {
         let Role::Leader(leader) = &self.role else {
             return None;
         };
-        let follower = leader
-            .progress
-            .iter()
-            .find(|progress| progress.has_lost_entries)?;
+        let follower = leader.progress.iter().find(|progress| progress.has_lost_entries)?;
         Some(alloc::format!(
             "node {} has lost entries that it had acknowledged, so it runs on an old copy of its \
              disk or the disk ignores syncs. It is sent them again, but may have lost votes too: \
@@ -417,9 +373,7 @@ impl Algorithm for Raft {
         records.extend(manifest.map(|manifest| Record::Snapshot { manifest }));
         let runs = history.runs.iter().cloned();
         records.extend(runs.map(|entries| Record::Append { run: entries }));
-        records.push(Record::Commit {
-            index: history.last(),
-        });
+        records.push(Record::Commit { index: history.last() });
         Some(records)
     }
 

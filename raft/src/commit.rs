@@ -66,9 +66,7 @@ impl Raft {
         self.log.each(self.commit.next(), quorum_match, |entries| {
             newly_committed_bytes += entries.payload_bytes()
         });
-        leader.uncommitted_bytes = leader
-            .uncommitted_bytes
-            .saturating_sub(newly_committed_bytes);
+        leader.uncommitted_bytes = leader.uncommitted_bytes.saturating_sub(newly_committed_bytes);
         leader.committed_bytes += newly_committed_bytes;
         // The term's first commit also commits every inherited entry. Only from then on is the
         // commit index a safe read index.
@@ -95,13 +93,12 @@ impl Raft {
         let is_overwrite_pending = !self.overwrite_record.is_durable();
         // Stops at an evicted entry. The driver reads it back when the application has capacity.
         self.delivered_index =
-            self.log
-                .deliver(self.delivered_index.next(), self.commit, |entries| {
-                    match is_overwrite_pending {
-                        true => effects.emit(Event::Committed(entries)),
-                        false => effects.emit_early(Event::Committed(entries), Early::QuorumHolds),
-                    }
-                });
+            self.log.deliver(self.delivered_index.next(), self.commit, |entries| {
+                match is_overwrite_pending {
+                    true => effects.emit(Event::Committed(entries)),
+                    false => effects.emit_early(Event::Committed(entries), Early::QuorumHolds),
+                }
+            });
         if self.commit.0 - self.recorded_commit.0 >= 4096 {
             self.recorded_commit = self.commit;
             // Losing this record is harmless, because the commit index can be learned again.

@@ -30,11 +30,7 @@ impl Raft {
     /// The record that a leader's messages depend on: its term, which is already durable.
     #[inline]
     pub(crate) fn term_record_lsn(&self) -> Lsn {
-        if planted!(self.config, LeadsBeforeDisk) {
-            Lsn::ZERO
-        } else {
-            self.term_record.lsn()
-        }
+        if planted!(self.config, LeadsBeforeDisk) { Lsn::ZERO } else { self.term_record.lsn() }
     }
 
     /// Restarts the election timeout. It has a fixed part, during which candidates are ignored, and
@@ -93,9 +89,7 @@ impl Raft {
 
     /// Asks for pre-votes, which changes no durable state on any node.
     fn pre_campaign(&mut self, effects: &mut Effects<Self>) {
-        self.role = Role::PreCandidate {
-            granted_by: vec![self.config.node],
-        };
+        self.role = Role::PreCandidate { granted_by: vec![self.config.node] };
         if self.is_elected() {
             return self.campaign(false, effects);
         }
@@ -140,10 +134,7 @@ impl Raft {
     }
 
     fn voting_peers(&self) -> Vec<NodeId> {
-        self.peers()
-            .into_iter()
-            .filter(|peer| self.voters().contains(*peer))
-            .collect()
+        self.peers().into_iter().filter(|peer| self.voters().contains(*peer)).collect()
     }
 
     /// Persists a term and its vote atomically, in one record.
@@ -228,14 +219,8 @@ impl Raft {
             // A pre-vote request carries a future term, which must not be adopted.
             Message::RequestVote { pre: true, .. } => true,
             // A granted pre-vote echoes that future term.
-            Message::Vote {
-                pre: true,
-                granted: true,
-                ..
-            } => true,
-            Message::RequestVote {
-                transfer: false, ..
-            } if self.ignores_candidates() => {
+            Message::Vote { pre: true, granted: true, .. } => true,
+            Message::RequestVote { transfer: false, .. } if self.ignores_candidates() => {
                 if term < self.term {
                     self.reject_vote(from, false, effects);
                 }
@@ -274,13 +259,7 @@ impl Raft {
             | Message::Commit { .. }
             | Message::InstallSnapshot { .. }
             | Message::ReadIndex { .. } => {
-                effects.send(
-                    from,
-                    Message::Heard {
-                        term: self.term,
-                        round: 0,
-                    },
-                );
+                effects.send(from, Message::Heard { term: self.term, round: 0 });
             }
             Message::Vote { .. }
             | Message::Appended { .. }
@@ -301,14 +280,7 @@ impl Raft {
     }
 
     fn reject_vote(&self, to: NodeId, is_pre_vote: bool, effects: &mut Effects<Self>) {
-        effects.send(
-            to,
-            Message::Vote {
-                term: self.term,
-                granted: false,
-                pre: is_pre_vote,
-            },
-        );
+        effects.send(to, Message::Vote { term: self.term, granted: false, pre: is_pre_vote });
     }
 
     pub(crate) fn on_request_vote(
@@ -329,14 +301,7 @@ impl Raft {
             // A pre-vote is not recorded, so several candidates may get one for the same term.
             let may_vote = term > self.term && term < Self::TERM_LIMIT;
             if may_vote && is_log_up_to_date && !self.ignores_candidates() {
-                effects.send(
-                    from,
-                    Message::Vote {
-                        term,
-                        granted: true,
-                        pre: is_pre_vote,
-                    },
-                );
+                effects.send(from, Message::Vote { term, granted: true, pre: is_pre_vote });
             } else {
                 self.reject_vote(from, is_pre_vote, effects);
             }
@@ -354,11 +319,7 @@ impl Raft {
         if self.vote.is_none() {
             self.enter_term(term, Some(from), effects);
         }
-        let vote_response = Message::Vote {
-            term,
-            granted: true,
-            pre: is_pre_vote,
-        };
+        let vote_response = Message::Vote { term, granted: true, pre: is_pre_vote };
         if planted!(self.config, VoteBeforeDisk) {
             effects.send_early(from, vote_response, Early::QuorumHolds);
         } else {
@@ -380,11 +341,7 @@ impl Raft {
             return;
         }
         // A pre-vote is for the term that this node would start, not for its current one.
-        let expected_term = if is_pre_vote {
-            self.term.saturating_add(1)
-        } else {
-            self.term
-        };
+        let expected_term = if is_pre_vote { self.term.saturating_add(1) } else { self.term };
         let granted_by = match &mut self.role {
             Role::PreCandidate { granted_by } if is_pre_vote && term == expected_term => granted_by,
             Role::Candidate { granted_by } if !is_pre_vote && term == expected_term => granted_by,
@@ -397,11 +354,7 @@ impl Raft {
         granted_by.push(from);
         granted_by.sort_unstable();
         if self.is_elected() {
-            if is_pre_vote {
-                self.campaign(false, effects)
-            } else {
-                self.become_leader(effects)
-            }
+            if is_pre_vote { self.campaign(false, effects) } else { self.become_leader(effects) }
         }
     }
 
@@ -463,11 +416,8 @@ impl Raft {
             Some(self.config.node),
             "election safety: a leader has voted for itself"
         );
-        let progress = self
-            .peers()
-            .into_iter()
-            .map(|peer| Progress::new(peer, last_index))
-            .collect();
+        let progress =
+            self.peers().into_iter().map(|peer| Progress::new(peer, last_index)).collect();
         self.role = Role::Leader(Box::new(Leader {
             progress,
             pending_proposals: Vec::new(),
@@ -491,20 +441,11 @@ impl Raft {
         effects.cancel_timer(Timer::Quiet);
         effects.cancel_timer(Timer::Election);
         let min_election_timeout = *self.config.election_timeout.start();
-        effects.set_timer(
-            Timer::Heartbeat,
-            self.config.heartbeat..=self.config.heartbeat,
-        );
-        effects.set_timer(
-            Timer::CheckQuorum,
-            min_election_timeout..=min_election_timeout,
-        );
+        effects.set_timer(Timer::Heartbeat, self.config.heartbeat..=self.config.heartbeat);
+        effects.set_timer(Timer::CheckQuorum, min_election_timeout..=min_election_timeout);
         // Append an entry of the new term, so that earlier entries can be committed
         // [Ongaro14 §6.4].
-        let position = Place {
-            kind: EntryKind::Noop,
-            ..self.log.next_place(self.epoch())
-        };
+        let position = Place { kind: EntryKind::Noop, ..self.log.next_place(self.epoch()) };
         self.append_as_leader(Run::single(position, b""), effects);
     }
 
@@ -525,9 +466,7 @@ impl Raft {
         if leader.quiescence.is_resting() {
             return;
         }
-        leader.pending_write = leader
-            .pending_write
-            .filter(|(record, _)| !record.is_durable());
+        leader.pending_write = leader.pending_write.filter(|(record, _)| !record.is_durable());
         if let Some((record, pending_checks)) = &mut leader.pending_write {
             *pending_checks += 1;
             if min_election_timeout * *pending_checks >= *self.config.election_timeout.end() {
@@ -552,14 +491,9 @@ impl Raft {
             .filter_map(|progress| progress.begin_check_period().then_some(progress.peer));
         let active_peers: Vec<NodeId> = responsive_peers.collect();
         if !self.config.check_quorum
-            || self
-                .voters()
-                .is_quorum(|voter| voter == node || active_peers.contains(&voter))
+            || self.voters().is_quorum(|voter| voter == node || active_peers.contains(&voter))
         {
-            effects.set_timer(
-                Timer::CheckQuorum,
-                min_election_timeout..=min_election_timeout,
-            );
+            effects.set_timer(Timer::CheckQuorum, min_election_timeout..=min_election_timeout);
         } else {
             self.wake_followers(now, effects);
             self.step_down(effects);

@@ -13,8 +13,7 @@ impl Raft {
         let mut voters = members.voters.iter().chain(&members.outgoing);
         let own_entry = voters.find(|voter| voter.node == self.config.node);
         own_entry.is_some_and(|own_entry| {
-            self.own_disk
-                .is_none_or(|disk| disk.is_meant_by(index, own_entry))
+            self.own_disk.is_none_or(|disk| disk.is_meant_by(index, own_entry))
         })
     }
 

@@ -83,16 +83,8 @@ fn digest(run: &Run, payload: &[u8]) -> u64 {
 /// The entries of a run: index, digest and the epoch of the preceding entry.
 fn entry_digests(run: &Run) -> impl Iterator<Item = (Index, u64, Epoch)> + '_ {
     run.iter().enumerate().map(move |(offset, payload)| {
-        let previous_epoch = if offset == 0 {
-            run.previous()
-        } else {
-            run.epoch()
-        };
-        (
-            Index(run.first().0 + offset as u64),
-            digest(run, payload),
-            previous_epoch,
-        )
+        let previous_epoch = if offset == 0 { run.previous() } else { run.epoch() };
+        (Index(run.first().0 + offset as u64), digest(run, payload), previous_epoch)
     })
 }
 
@@ -116,20 +108,11 @@ impl RaftInvariants {
     /// If two logs have an entry with the same index and term, they are identical up to that entry.
     fn check_log_matching(&mut self, node: NodeId, run: &Run) -> Result<(), Violation> {
         for (index, digest, previous_epoch) in entry_digests(run) {
-            let known_entry = *self
-                .entries
-                .entry((index, run.epoch()))
-                .or_insert((digest, previous_epoch));
-            self.check(
-                LOG_MATCHING,
-                known_entry == (digest, previous_epoch),
-                || {
-                    format!(
-                        "node {node} wrote another entry at {index} of term {}",
-                        run.epoch()
-                    )
-                },
-            )?;
+            let known_entry =
+                *self.entries.entry((index, run.epoch())).or_insert((digest, previous_epoch));
+            self.check(LOG_MATCHING, known_entry == (digest, previous_epoch), || {
+                format!("node {node} wrote another entry at {index} of term {}", run.epoch())
+            })?;
         }
         let disk = self.disks.entry(node).or_default();
         disk.entries.split_off(&run.first());
@@ -159,9 +142,7 @@ impl RaftInvariants {
         let (last_index, epoch) = (run.last(), run.epoch());
         let replaced_disks = self.replaced_disks.iter().map(|(_, disk)| disk);
         let disks = self.disks.values().chain(replaced_disks);
-        let holder_count = disks
-            .filter(|disk| disk.contains(last_index, epoch))
-            .count();
+        let holder_count = disks.filter(|disk| disk.contains(last_index, epoch)).count();
         self.check(
             QUORUM_ON_DISK,
             holder_count >= majority(voter_count),
@@ -178,26 +159,18 @@ impl RaftInvariants {
     fn check_committed_by_quorum(&mut self, node: NodeId, state: &Raft) -> Result<(), Violation> {
         let index = state.commit;
         // Entries of earlier terms may have been committed by a leader with other voters.
-        let Some(epoch) = state
-            .log
-            .epoch(index)
-            .filter(|entry_epoch| entry_epoch.round() == state.term)
+        let Some(epoch) =
+            state.log.epoch(index).filter(|entry_epoch| entry_epoch.round() == state.term)
         else {
             return Ok(());
         };
         let is_durable_on = |voter| {
-            let replaced_disks = self
-                .replaced_disks
-                .iter()
-                .filter(|(node, _)| *node == voter);
-            let mut disks = replaced_disks
-                .map(|(_, disk)| disk)
-                .chain(self.disks.get(&voter));
+            let replaced_disks = self.replaced_disks.iter().filter(|(node, _)| *node == voter);
+            let mut disks = replaced_disks.map(|(_, disk)| disk).chain(self.disks.get(&voter));
             disks.any(|disk| disk.contains(index, epoch))
         };
-        let is_quorum = state
-            .members
-            .any_voters_since(index, |voters| voters.is_quorum(is_durable_on));
+        let is_quorum =
+            state.members.any_voters_since(index, |voters| voters.is_quorum(is_durable_on));
         self.check(QUORUM_ON_DISK, is_quorum, || {
             format!("node {node} committed {index} of term {epoch}, which no quorum's disks hold")
         })
@@ -212,21 +185,16 @@ impl RaftInvariants {
         if previous_boot.is_none() || previous_boot == disk.checked_boot {
             return Ok(());
         }
-        let recovered_snapshot_index = state
-            .members
-            .snapshot()
-            .map_or(Index::ZERO, |manifest| manifest.index);
+        let recovered_snapshot_index =
+            state.members.snapshot().map_or(Index::ZERO, |manifest| manifest.index);
         let is_entry_recovered = |(index, epoch): (&Index, &Epoch)| {
             *index <= state.log.base() || state.log.epoch(*index) == Some(*epoch)
         };
         let is_recovered = disk.snapshot_index <= recovered_snapshot_index
             && disk.term <= state.term
             && disk.entries.iter().all(is_entry_recovered);
-        let durable_summary = (
-            disk.term,
-            disk.snapshot_index,
-            disk.entries.keys().next_back().copied(),
-        );
+        let durable_summary =
+            (disk.term, disk.snapshot_index, disk.entries.keys().next_back().copied());
         self.check(DURABLE_RECOVERED, is_recovered, || {
             let (term, snapshot_index, last_index) = durable_summary;
             format!(
@@ -255,7 +223,9 @@ impl RaftInvariants {
             let committed_members = self.memberships.range(..=index).next_back();
             let committed_members = committed_members.map(|(_, members)| members.clone());
             self.check(SAME_MEMBERSHIP, committed_members.as_ref() == Some(members), || {
-                format!("node {node} has {members:?} at {index}, and the log has {committed_members:?}")
+                format!(
+                    "node {node} has {members:?} at {index}, and the log has {committed_members:?}"
+                )
             })?;
         }
         Ok(())
@@ -272,21 +242,15 @@ impl RaftInvariants {
     /// A leader holds every entry committed under earlier terms. An entry of an earlier term may have been
     /// committed under a later one: a leader that receives its votes late need not know that entry.
     fn check_leader_completeness(&mut self, node: NodeId, state: &Raft) -> Result<(), Violation> {
-        let newest_committed = self
-            .committed
-            .iter()
-            .rev()
-            .find(|(_, (_, _, commit_term))| *commit_term < state.term);
+        let newest_committed =
+            self.committed.iter().rev().find(|(_, (_, _, commit_term))| *commit_term < state.term);
         let Some((index, (epoch, _, _))) = newest_committed.map(|(index, entry)| (*index, *entry))
         else {
             return Ok(());
         };
         let has_entry = index <= state.log.base() || state.log.epoch(index) == Some(epoch);
         self.check(LEADER_COMPLETENESS, has_entry, || {
-            format!(
-                "node {node} leads term {} without {index} of term {epoch}",
-                state.term
-            )
+            format!("node {node} leads term {} without {index} of term {epoch}", state.term)
         })
     }
 
@@ -347,10 +311,7 @@ impl Invariants<Raft> for RaftInvariants {
             self.disks.entry(node).or_default().term = *term;
         }
         match record {
-            Record::HardState {
-                term,
-                vote: Some(vote),
-            } => {
+            Record::HardState { term, vote: Some(vote) } => {
                 let first_vote = *self.votes.entry((node, *term)).or_insert(*vote);
                 self.check(ONE_VOTE, first_vote == *vote, || {
                     format!("node {node} voted for {first_vote} and {vote} in term {term}")
@@ -400,10 +361,8 @@ impl Invariants<Raft> for RaftInvariants {
         self.check_recovered(node, state)?;
         self.check_same_membership(node, state)?;
         self.terms.insert(node, state.term);
-        let snapshot_index = state
-            .members
-            .snapshot()
-            .map_or(Index::ZERO, |manifest| manifest.index);
+        let snapshot_index =
+            state.members.snapshot().map_or(Index::ZERO, |manifest| manifest.index);
         if state.members.newest().0 > snapshot_index {
             self.voter_count = None;
         }
@@ -420,8 +379,7 @@ impl Invariants<Raft> for RaftInvariants {
         self.votes.retain(|(voter, _), _| *voter != node);
         self.compared_versions.remove(&node);
         self.replaced_nodes.insert(node);
-        self.replaced_disks
-            .extend(self.disks.remove(&node).map(|disk| (node, disk)));
+        self.replaced_disks.extend(self.disks.remove(&node).map(|disk| (node, disk)));
     }
 
     fn judged(&self) -> &[u64] {

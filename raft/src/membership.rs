@@ -34,10 +34,7 @@ fn joint_voters(membership: &Membership) -> Joint {
     if membership.outgoing.is_empty() {
         Joint::simple(to_members(&membership.voters))
     } else {
-        Joint::both(
-            to_members(&membership.voters),
-            to_members(&membership.outgoing),
-        )
+        Joint::both(to_members(&membership.voters), to_members(&membership.outgoing))
     }
 }
 
@@ -101,10 +98,8 @@ impl MembershipHistory {
         index: Index,
         predicate: impl Fn(&Joint) -> bool,
     ) -> bool {
-        let newer_memberships = self
-            .appended
-            .iter()
-            .filter(|(entry_index, _)| *entry_index > index);
+        let newer_memberships =
+            self.appended.iter().filter(|(entry_index, _)| *entry_index > index);
         let newer_memberships = newer_memberships.map(|(_, membership)| membership);
         core::iter::once(self.as_of(index))
             .chain(newer_memberships)
@@ -188,9 +183,7 @@ impl Raft {
             return Err(Reason::ChangePending { index: *index });
         }
         if !leader.reads.may_serve() && !skips_checks {
-            return Err(Reason::ChangePending {
-                index: self.log.last(),
-            });
+            return Err(Reason::ChangePending { index: self.log.last() });
         }
         let mut next_membership =
             newest_membership.changed(changes, |node| self.is_caught_up(node))?;
@@ -205,9 +198,7 @@ impl Raft {
         // If one voter is added or removed, any old and new majorities overlap [Ongaro14 §4.1]. A
         // larger change needs joint consensus [Ongaro14 §4.3].
         if changed_voter_count > 1 {
-            next_membership
-                .outgoing
-                .clone_from(&newest_membership.voters);
+            next_membership.outgoing.clone_from(&newest_membership.voters);
         }
         // The new voters take effect on append. Without a responsive majority of them, the entry
         // would never commit, the leader would step down, and nodes without the entry could not be
@@ -232,13 +223,8 @@ impl Raft {
         if joint_voters(next_membership).is_quorum(keeps_up) {
             return None;
         }
-        let mut voters = next_membership
-            .voters
-            .iter()
-            .chain(&next_membership.outgoing);
-        voters
-            .find(|member| !keeps_up(member.node))
-            .map(|member| member.node)
+        let mut voters = next_membership.voters.iter().chain(&next_membership.outgoing);
+        voters.find(|member| !keeps_up(member.node)).map(|member| member.node)
     }
 
     /// A learner may be promoted when it is responsive and at most one window behind, because a
@@ -260,10 +246,7 @@ impl Raft {
     }
 
     fn append_membership(&mut self, membership: &Membership, effects: &mut Effects<Self>) {
-        let position = Place {
-            kind: EntryKind::Membership,
-            ..self.log.next_place(self.epoch())
-        };
+        let position = Place { kind: EntryKind::Membership, ..self.log.next_place(self.epoch()) };
         let entry = Run::single(position, &membership.to_entry());
         self.on_membership_appended(&entry, effects);
         self.append_as_leader(entry, effects);
@@ -277,9 +260,7 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        leader
-            .progress
-            .retain(|progress| peers.contains(&progress.peer));
+        leader.progress.retain(|progress| peers.contains(&progress.peer));
         for peer in peers {
             if leader.progress.iter().all(|progress| progress.peer != peer) {
                 leader.progress.push(Progress::new(peer, previous_index));
@@ -337,10 +318,7 @@ impl Raft {
         message: &Message,
         effects: &mut Effects<Self>,
     ) {
-        let Message::RequestVote {
-            last, last_term, ..
-        } = message
-        else {
+        let Message::RequestVote { last, last_term, .. } = message else {
             return;
         };
         let (index, members) = self.members.newest();
@@ -349,14 +327,7 @@ impl Raft {
             *index <= self.commit && *index > Index::ZERO && (*last_term, *last) < own_log_position;
         if is_removal_certain && !members.nodes().contains(&from) {
             let (term, index, members) = (self.term, *index, Box::new(members.clone()));
-            effects.send(
-                from,
-                Message::Removed {
-                    term,
-                    index,
-                    members,
-                },
-            );
+            effects.send(from, Message::Removed { term, index, members });
         }
     }
 
@@ -364,10 +335,7 @@ impl Raft {
     /// membership change. This node's own campaigns never reach that candidate. Without pre-vote they
     /// would keep its term above the candidate's, which may need this node's vote.
     pub(crate) fn note_unlisted_candidate(&mut self, from: NodeId, message: &Message) {
-        if let Message::RequestVote {
-            last, last_term, ..
-        } = message
-        {
+        if let Message::RequestVote { last, last_term, .. } = message {
             let own_log_position = (self.log.last_epoch().round(), self.log.last());
             self.has_stale_membership |=
                 (*last_term, *last) > own_log_position && !self.voters().contains(from);
@@ -415,10 +383,7 @@ impl Raft {
 
     pub(crate) fn report_members(&self, effects: &mut Effects<Self>) {
         let (index, members) = self.members.newest().clone();
-        effects.emit(Event::MembersChanged {
-            index,
-            members: Box::new(members),
-        });
+        effects.emit(Event::MembersChanged { index, members: Box::new(members) });
     }
 
     pub(crate) fn on_membership_appended(&mut self, run: &Run, effects: &mut Effects<Self>) {

@@ -229,10 +229,9 @@ impl Protocol for Raft {
             Role::Follower => (RoleStatus::Follower, Vec::new()),
             Role::PreCandidate { .. } => (RoleStatus::PreCandidate, Vec::new()),
             Role::Candidate { .. } => (RoleStatus::Candidate, Vec::new()),
-            Role::Leader(leader) => (
-                RoleStatus::Leader,
-                leader.progress.iter().map(Into::into).collect(),
-            ),
+            Role::Leader(leader) => {
+                (RoleStatus::Leader, leader.progress.iter().map(Into::into).collect())
+            }
         };
         Status {
             role,
@@ -264,13 +263,7 @@ impl Raft {
             return;
         }
         match message {
-            Message::RequestVote {
-                term,
-                last,
-                last_term,
-                pre,
-                transfer,
-            } => {
+            Message::RequestVote { term, last, last_term, pre, transfer } => {
                 self.on_request_vote(from, term, (last, last_term), pre, transfer, effects);
             }
             Message::Vote { term, granted, pre } => {
@@ -278,12 +271,7 @@ impl Raft {
             }
             Message::Append { run, commit, .. } => self.on_append(from, run, commit, effects),
             Message::Appended { matched, .. } => self.on_appended(from, matched),
-            Message::Conflict {
-                asked,
-                hint,
-                hint_term,
-                ..
-            } => {
+            Message::Conflict { asked, hint, hint_term, .. } => {
                 self.on_conflict(from, asked, hint, hint_term);
             }
             Message::Commit { commit, .. } => self.on_commit(from, commit, effects),
@@ -298,12 +286,9 @@ impl Raft {
             Message::ReadIndex { boot, number, .. } => {
                 self.on_read_index(now, from, (boot, number), effects);
             }
-            Message::ReadIndexed {
-                boot,
-                number,
-                index,
-                ..
-            } => self.on_read_indexed((boot, number), index, effects),
+            Message::ReadIndexed { boot, number, index, .. } => {
+                self.on_read_indexed((boot, number), index, effects)
+            }
             Message::Removed { index, members, .. } => self.on_removed(index, members, effects),
         }
     }
@@ -340,10 +325,7 @@ impl Raft {
 
     /// All members but this node, voters and learners.
     pub(crate) fn peers(&self) -> Vec<NodeId> {
-        self.members
-            .nodes()
-            .filter(|node| *node != self.config.node)
-            .collect()
+        self.members.nodes().filter(|node| *node != self.config.node).collect()
     }
 
     pub(crate) const fn voters(&self) -> &Joint {

@@ -142,10 +142,7 @@ impl Progress {
             last_append_at: IgnoredInEq(Time::ZERO),
             next_at_heartbeat: IgnoredInEq(last_index.next()),
             snapshot_offer: None,
-            contradictions: IgnoredInEq(Contradictions {
-                round_count: 0,
-                last_round: None,
-            }),
+            contradictions: IgnoredInEq(Contradictions { round_count: 0, last_round: None }),
             has_lost_entries: false,
         }
     }
@@ -220,10 +217,8 @@ impl Progress {
         self.next = self.matched.next();
         self.state = ReplicationState::Replicate;
         let matched = self.matched;
-        self.snapshot_offer = self
-            .snapshot_offer
-            .take()
-            .filter(|offer| matched >= offer.manifest.index);
+        self.snapshot_offer =
+            self.snapshot_offer.take().filter(|offer| matched >= offer.manifest.index);
         if let Some(snapshot_offer) = &mut self.snapshot_offer {
             (snapshot_offer.is_installed, snapshot_offer.stalled_rounds) = (true, 0);
         }
@@ -263,10 +258,7 @@ impl Progress {
             self.backoff = Backoff::new(1);
             self.clear_inflight();
             self.state = ReplicationState::Probe(false);
-            self.next = hint
-                .min(rejected_index.previous())
-                .next()
-                .max(self.matched.next());
+            self.next = hint.min(rejected_index.previous()).next().max(self.matched.next());
         }
         is_fresh
     }
@@ -385,10 +377,7 @@ impl Progress {
         let acked_bytes = core::mem::take(&mut self.recently_acked_bytes);
         if self.next > commit {
             self.window_doublings = 0;
-            self.snapshot_offer = self
-                .snapshot_offer
-                .take()
-                .filter(|offer| !offer.is_installed);
+            self.snapshot_offer = self.snapshot_offer.take().filter(|offer| !offer.is_installed);
         } else if acked_bytes > 0
             && acked_bytes < CATCH_UP_BYTES_PER_HEARTBEAT_MIN.max(2 * committed_bytes)
             && self.window_doublings < WINDOW_DOUBLINGS_MAX
@@ -430,10 +419,7 @@ impl Progress {
 
     /// The offered snapshot that is not installed yet. The follower may have part of it.
     pub(crate) fn offered_snapshot(&self) -> Option<&Manifest> {
-        let snapshot_offer = self
-            .snapshot_offer
-            .as_ref()
-            .filter(|offer| !offer.is_installed);
+        let snapshot_offer = self.snapshot_offer.as_ref().filter(|offer| !offer.is_installed);
         snapshot_offer.map(|snapshot_offer| &*snapshot_offer.manifest)
     }
 
@@ -447,11 +433,8 @@ impl Progress {
                 <= offer.manifest.size / RESTORE_BYTES_PER_PERIOD
         };
         let snapshot_offer = self.snapshot_offer.as_ref().filter(is_progressing)?;
-        let last_index = if snapshot_offer.is_installed {
-            self.matched
-        } else {
-            snapshot_offer.manifest.index
-        };
+        let last_index =
+            if snapshot_offer.is_installed { self.matched } else { snapshot_offer.manifest.index };
         Some((last_index, snapshot_offer.manifest.size))
     }
 
@@ -544,10 +527,7 @@ mod tests {
     #[test]
     fn follower_needed_for_the_commit_has_the_whole_window() {
         assert_eq!(straggler(COMMIT.0).inflight_bytes_limit(COMMIT), usize::MAX);
-        assert_eq!(
-            straggler(COMMIT.0 - 1).inflight_bytes_limit(COMMIT),
-            CATCH_UP_BYTES_MIN
-        );
+        assert_eq!(straggler(COMMIT.0 - 1).inflight_bytes_limit(COMMIT), CATCH_UP_BYTES_MIN);
     }
 
     #[test]
@@ -580,10 +560,7 @@ mod tests {
         );
         progress.on_append_acked(COMMIT);
         progress.adjust_window(COMMIT, 1_000);
-        assert_eq!(
-            progress.window_doublings, 0,
-            "the next catch-up starts from zero"
-        );
+        assert_eq!(progress.window_doublings, 0, "the next catch-up starts from zero");
     }
 
     /// However fast the log grows, the limit keeps growing until the window is full.
@@ -606,10 +583,7 @@ mod tests {
         progress.acked_round = 1;
         progress.tick(13);
         assert_eq!(progress.resend_entry, Some(Index(11)));
-        assert_eq!(
-            (&progress.state, progress.next),
-            (&ReplicationState::Replicate, Index(12))
-        );
+        assert_eq!((&progress.state, progress.next), (&ReplicationState::Replicate, Index(12)));
     }
 
     /// Ten seconds without an acknowledgement, while heartbeats get immediate responses.
@@ -658,9 +632,6 @@ mod tests {
         };
         assert_eq!(rounds_retained(1 << 20), Some(300));
         assert_eq!(rounds_retained(1 << 30), Some(17 * 300));
-        assert_eq!(
-            rounds_retained(1 << 40),
-            Some(SNAPSHOT_OFFER_ROUNDS_MAX.into())
-        );
+        assert_eq!(rounds_retained(1 << 40), Some(SNAPSHOT_OFFER_ROUNDS_MAX.into()));
     }
 }

@@ -180,17 +180,12 @@ impl Raft {
         let accepts = |follower: &Progress| {
             quiescence.counts(follower.accepted_quiesce_round) || skips_consent
         };
-        let has_accepted = |node| {
-            followers
-                .iter()
-                .any(|follower| follower.peer == node && accepts(follower))
-        };
+        let has_accepted =
+            |node| followers.iter().any(|follower| follower.peer == node && accepts(follower));
         let is_agreed = followers
             .iter()
             .all(|follower| accepts(follower) || self.is_unresponsive(follower))
-            && self
-                .voters()
-                .is_quorum(|voter| voter == self.config.node || has_accepted(voter));
+            && self.voters().is_quorum(|voter| voter == self.config.node || has_accepted(voter));
         if quiescence.is_resting() || !is_agreed || !self.is_idle() {
             return;
         }
@@ -254,10 +249,7 @@ impl Raft {
         let (heartbeat_interval, min_election_timeout) =
             (self.config.heartbeat, *self.config.election_timeout.start());
         effects.set_timer(Timer::Heartbeat, heartbeat_interval..=heartbeat_interval);
-        effects.set_timer(
-            Timer::CheckQuorum,
-            min_election_timeout..=min_election_timeout,
-        );
+        effects.set_timer(Timer::CheckQuorum, min_election_timeout..=min_election_timeout);
         true
     }
 }
@@ -285,10 +277,7 @@ impl Raft {
     /// Unquiesces after heartbeat `round`, which made no offer or whose offer was declined. Ignores
     /// a delayed heartbeat from before the accepted round.
     pub(crate) fn unquiesce_after_round(&mut self, round: u64) {
-        if self
-            .quiesced_round
-            .is_some_and(|accepted_round| round > accepted_round)
-        {
+        if self.quiesced_round.is_some_and(|accepted_round| round > accepted_round) {
             self.quiesced_round = None;
         }
     }
@@ -364,9 +353,7 @@ impl Raft {
             return;
         }
         let progress = &mut leader.progress;
-        let Some(lost_follower) = progress
-            .iter_mut()
-            .find(|follower| follower.peer == lost_peer)
+        let Some(lost_follower) = progress.iter_mut().find(|follower| follower.peer == lost_peer)
         else {
             return;
         };
@@ -374,9 +361,7 @@ impl Raft {
         let lost_peer = lost_follower.peer;
         let is_alive = |voter| {
             voter == node
-                || progress
-                    .iter()
-                    .any(|follower| follower.peer == voter && follower.active)
+                || progress.iter().any(|follower| follower.peer == voter && follower.active)
         };
         if !self.members.voters().is_quorum(is_alive) {
             if self.wake_leader(effects) {
@@ -385,11 +370,7 @@ impl Raft {
             return;
         }
         let round = rest::offer(leader.reads.round());
-        let heartbeat = Message::Heartbeat {
-            term,
-            commit,
-            round,
-        };
+        let heartbeat = Message::Heartbeat { term, commit, round };
         effects.send_early(lost_peer, heartbeat, early_send_reason);
     }
 }

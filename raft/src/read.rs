@@ -101,8 +101,7 @@ impl LeaderReads {
     }
 
     pub(crate) fn cancel(&mut self, token: Token) {
-        self.pending
-            .retain(|read| read.origin != ReadOrigin::Local(token));
+        self.pending.retain(|read| read.origin != ReadOrigin::Local(token));
     }
 
     /// Gives up the lease for the rest of this term.
@@ -127,9 +126,7 @@ impl LeaderReads {
             return;
         }
         while let Some(read) = self.pending.front()
-            && read
-                .round
-                .is_some_and(|required_round| required_round <= round)
+            && read.round.is_some_and(|required_round| required_round <= round)
         {
             ready_reads.push((read.origin, read.index.unwrap_or(commit)));
             self.pending.pop_front();
@@ -215,19 +212,12 @@ impl Raft {
         }
         if let ReadOrigin::Peer(sender, ..) = origin
             && leader.reads.may_serve
-            && self
-                .members
-                .voters()
-                .is_quorum(|voter| voter == sender || voter == self.config.node)
+            && self.members.voters().is_quorum(|voter| voter == sender || voter == self.config.node)
         {
             return self.complete_read(origin, commit, Early::QuorumHolds, effects);
         }
         let index = leader.reads.may_serve.then_some(commit);
-        leader.reads.pending.push_back(PendingRead {
-            origin,
-            index,
-            round: None,
-        });
+        leader.reads.pending.push_back(PendingRead { origin, index, round: None });
     }
 
     /// Starts one heartbeat round for all reads of a batch.
@@ -236,12 +226,7 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        if leader
-            .reads
-            .pending
-            .back()
-            .is_some_and(|read| read.round.is_none())
-        {
+        if leader.reads.pending.back().is_some_and(|read| read.round.is_none()) {
             self.send_heartbeats(now, false, effects);
             self.confirm_rounds(effects);
         }
@@ -281,21 +266,14 @@ impl Raft {
             if voter == node {
                 own_round
             } else {
-                progress
-                    .iter()
-                    .find(|p| p.peer == voter)
-                    .map_or(0, |p| p.acked_round)
+                progress.iter().find(|p| p.peer == voter).map_or(0, |p| p.acked_round)
             }
         };
         let mut ready_reads = Vec::new();
-        leader
-            .reads
-            .confirm(voters.reached(round_of), commit, &mut ready_reads);
+        leader.reads.confirm(voters.reached(round_of), commit, &mut ready_reads);
         let is_quorum =
             |sender, round| voters.is_quorum(|voter| voter == sender || round_of(voter) >= round);
-        leader
-            .reads
-            .confirm_forwarded(is_quorum, commit, &mut ready_reads);
+        leader.reads.confirm_forwarded(is_quorum, commit, &mut ready_reads);
         for (origin, index) in ready_reads {
             // No need to wait for the local disk: committed entries are durable on a quorum.
             self.complete_read(origin, index, Early::QuorumHolds, effects);
@@ -314,12 +292,7 @@ impl Raft {
                 effects.emit_early(Event::ReadReady { token, index }, early_send_reason)
             }
             ReadOrigin::Peer(node, boot, number) => {
-                let response = Message::ReadIndexed {
-                    term: self.term,
-                    boot,
-                    number,
-                    index,
-                };
+                let response = Message::ReadIndexed { term: self.term, boot, number, index };
                 effects.send_early(node, response, early_send_reason);
             }
         }
@@ -328,19 +301,12 @@ impl Raft {
     /// Cancels any kind of request that the application no longer awaits. Proposals and leadership
     /// transfers continue without their token.
     pub(crate) fn cancel(&mut self, token: Token) {
-        self.forwarded_reads
-            .pending
-            .retain(|(pending_token, _)| *pending_token != token);
+        self.forwarded_reads.pending.retain(|(pending_token, _)| *pending_token != token);
         if let Role::Leader(leader) = &mut self.role {
             leader.reads.cancel(token);
-            let proposal_tokens = leader
-                .pending_proposals
-                .iter_mut()
-                .map(|(pending_token, _)| pending_token);
-            let transfer_token = leader
-                .transfer
-                .iter_mut()
-                .map(|transfer| &mut transfer.token);
+            let proposal_tokens =
+                leader.pending_proposals.iter_mut().map(|(pending_token, _)| pending_token);
+            let transfer_token = leader.transfer.iter_mut().map(|transfer| &mut transfer.token);
             for pending_token in proposal_tokens.chain(transfer_token) {
                 pending_token.take_if(|pending_token| *pending_token == token);
             }

@@ -39,24 +39,17 @@ impl WalPositions {
     /// from that index on.
     #[inline]
     pub(crate) fn on_append(&mut self, lsn: Lsn, first_index: Index, bytes: usize) {
-        while self
-            .entry_marks
-            .back()
-            .is_some_and(|(_, mark_index)| *mark_index >= first_index)
-        {
+        while self.entry_marks.back().is_some_and(|(_, mark_index)| *mark_index >= first_index) {
             self.entry_marks.pop_back();
         }
         self.unmarked_bytes += bytes;
-        let is_mark_due = self
-            .entry_marks
-            .back()
-            .is_none_or(|(mark_lsn, mark_index)| {
-                let is_far = self.unmarked_bytes > MARK_INTERVAL_BYTES
-                    || mark_lsn.0 + MARK_INTERVAL_RECORDS <= lsn.0;
-                // In a long log, additional marks would only displace the older ones.
-                mark_index.0 + MARK_INTERVAL_ENTRIES <= first_index.0
-                    || (is_far && self.entry_marks.len() < MARKS_MAX / 4)
-            });
+        let is_mark_due = self.entry_marks.back().is_none_or(|(mark_lsn, mark_index)| {
+            let is_far = self.unmarked_bytes > MARK_INTERVAL_BYTES
+                || mark_lsn.0 + MARK_INTERVAL_RECORDS <= lsn.0;
+            // In a long log, additional marks would only displace the older ones.
+            mark_index.0 + MARK_INTERVAL_ENTRIES <= first_index.0
+                || (is_far && self.entry_marks.len() < MARKS_MAX / 4)
+        });
         if is_mark_due {
             self.unmarked_bytes = bytes;
             self.entry_marks.push_back((lsn, first_index));
@@ -101,9 +94,8 @@ impl Raft {
     pub(crate) fn on_reclaim(&mut self, before_lsn: Lsn, effects: &mut Effects<Self>) {
         self.compact_through(self.wal_positions.last_index_before(before_lsn));
         let oldest_entry_lsn = self.wal_positions.entry_marks.front().map(|(lsn, _)| *lsn);
-        let before_lsn = oldest_entry_lsn.map_or(before_lsn, |oldest_entry_lsn| {
-            oldest_entry_lsn.min(before_lsn)
-        });
+        let before_lsn = oldest_entry_lsn
+            .map_or(before_lsn, |oldest_entry_lsn| oldest_entry_lsn.min(before_lsn));
         if before_lsn <= self.wal_positions.released_lsn {
             return;
         }

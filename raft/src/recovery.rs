@@ -74,8 +74,7 @@ impl Recovery {
                 self.log.truncate(entries.first().previous());
                 self.members.truncate(entries.first());
                 self.members.on_append(&entries);
-                self.wal_positions
-                    .on_append(lsn, entries.first(), entries.payload_bytes());
+                self.wal_positions.on_append(lsn, entries.first(), entries.payload_bytes());
                 self.log.append_written(entries, lsn);
                 self.log.evict(self.log.last(), lsn);
             }
@@ -94,8 +93,7 @@ impl Recovery {
                 self.snapshot = Some(manifest);
                 self.begin_at_snapshot();
                 self.wal_positions.set_snapshot_lsn(lsn);
-                self.wal_positions
-                    .on_compact(self.log.base(), self.log.last());
+                self.wal_positions.on_compact(self.log.base(), self.log.last());
             }
         }
         Ok(())
@@ -112,11 +110,7 @@ impl Recovery {
             self.log.reset(previous_index, run.previous());
             self.members.truncate(Index::ZERO);
             // The gap may have held only entries that this run overwrites.
-            if self
-                .snapshot
-                .as_ref()
-                .is_some_and(|manifest| manifest.index == previous_index)
-            {
+            if self.snapshot.as_ref().is_some_and(|manifest| manifest.index == previous_index) {
                 self.begin_at_snapshot();
             }
         }
@@ -125,11 +119,7 @@ impl Recovery {
     /// Makes the last snapshot the base of the log, unless entries are missing between the two.
     fn begin_at_snapshot(&mut self) {
         let base = self.log.base();
-        if let Some(manifest) = self
-            .snapshot
-            .as_ref()
-            .filter(|manifest| manifest.index >= base)
-        {
+        if let Some(manifest) = self.snapshot.as_ref().filter(|manifest| manifest.index >= base) {
             self.awaits_snapshot = false;
             self.members.apply_snapshot(manifest.clone());
         }

@@ -20,11 +20,8 @@ use core::time::Duration;
 /// quorum.
 fn mark_needed_voters(progress: &mut [Progress], node: NodeId, commit: Index, voters: &Joint) {
     let keeps_up = |p: &Progress| p.is_responsive() && p.next > commit;
-    let up_to_date_peers: Vec<NodeId> = progress
-        .iter()
-        .filter(|p| keeps_up(p))
-        .map(|p| p.peer)
-        .collect();
+    let up_to_date_peers: Vec<NodeId> =
+        progress.iter().filter(|p| keeps_up(p)).map(|p| p.peer).collect();
     let has_quorum = voters.is_quorum(|voter| voter == node || up_to_date_peers.contains(&voter));
     for progress in progress {
         progress.is_needed = !has_quorum && voters.contains(progress.peer);
@@ -74,8 +71,7 @@ impl Raft {
         );
         leader.quiescence.busy();
         let lsn = effects.persist(Record::Append { run: run.clone() });
-        self.wal_positions
-            .on_append(lsn, run.first(), run.payload_bytes());
+        self.wal_positions.on_append(lsn, run.first(), run.payload_bytes());
         leader.unsynced_appends.push(lsn, run.last());
         if planted!(self.config, OwnAckBeforeSync) {
             (leader.persisted_index, leader.match_advanced) = (run.last(), true);
@@ -113,11 +109,7 @@ impl Raft {
                 // This event only reports the assigned indexes, so it need not wait for the entries
                 // to be durable.
                 effects.emit_early(
-                    Event::Appended {
-                        token,
-                        first: first_index,
-                        epoch,
-                    },
+                    Event::Appended { token, first: first_index, epoch },
                     early_send_reason,
                 );
             }
@@ -144,11 +136,7 @@ impl Raft {
                 // [Ongaro14 §3.5].
                 match self.log.read(resend_index, 1) {
                     Some(entries) => {
-                        let message = Message::Append {
-                            term,
-                            run: entries,
-                            commit,
-                        };
+                        let message = Message::Append { term, run: entries, commit };
                         effects.send_early(progress.peer, message, early_send_reason);
                     }
                     // The entry is being read back.
@@ -167,9 +155,8 @@ impl Raft {
                 }
             }
             while progress.next <= last_index {
-                let bytes_max = progress
-                    .inflight_bytes_limit(commit)
-                    .min(self.config.inflight_bytes_max);
+                let bytes_max =
+                    progress.inflight_bytes_limit(commit).min(self.config.inflight_bytes_max);
                 if !progress.has_room(self.config.inflight_appends_max, bytes_max) {
                     break;
                 }
@@ -190,11 +177,7 @@ impl Raft {
                 };
                 // Pipelining: count the run as in flight, and continue without its acknowledgement.
                 progress.on_append_sent(entries.last(), entries.payload_bytes());
-                let message = Message::Append {
-                    term,
-                    run: entries,
-                    commit,
-                };
+                let message = Message::Append { term, run: entries, commit };
                 if parallel_write {
                     effects.send_early(progress.peer, message, early_send_reason);
                 } else {
@@ -278,10 +261,7 @@ impl Raft {
             progress.adjust_window(self.commit, committed_bytes);
         }
         let mut interval = self.config.heartbeat;
-        match self
-            .appends_replace_heartbeats(now)
-            .filter(|_| !offers_quiescence)
-        {
+        match self.appends_replace_heartbeats(now).filter(|_| !offers_quiescence) {
             // The followers still hear from this node once per interval.
             Some(since_append) => interval -= since_append,
             None => self.send_heartbeats(now, offers_quiescence, effects),
@@ -325,24 +305,14 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        let round = leader
-            .reads
-            .begin_round(now, self.config.lease_percent.is_some());
+        let round = leader.reads.begin_round(now, self.config.lease_percent.is_some());
         leader.quiescence.heartbeat(round, offers_quiescence);
-        let round = if offers_quiescence && !skips_consent {
-            rest::offer(round)
-        } else {
-            round
-        };
+        let round = if offers_quiescence && !skips_consent { rest::offer(round) } else { round };
         for progress in &mut leader.progress {
             progress.announced_commit = progress.announced_commit.max(commit);
             effects.send_early(
                 progress.peer,
-                Message::Heartbeat {
-                    term,
-                    commit,
-                    round,
-                },
+                Message::Heartbeat { term, commit, round },
                 early_send_reason,
             );
         }
@@ -383,11 +353,7 @@ impl Raft {
             return false;
         }
         self.role = Role::Follower;
-        (
-            self.is_removed,
-            self.has_stale_membership,
-            self.blocks_election,
-        ) = (false, false, false);
+        (self.is_removed, self.has_stale_membership, self.blocks_election) = (false, false, false);
         self.leader = Some(from);
         self.verified_index = Index::ZERO;
         self.leader_commit = Index::ZERO;
@@ -425,15 +391,7 @@ impl Raft {
             // therefore skips all local entries with a later term.
             let (hint, epoch) = self.log.latest_at_most(previous_index, run.previous());
             let (term, hint_term) = (self.term, epoch.round());
-            effects.send(
-                from,
-                Message::Conflict {
-                    term,
-                    asked: previous_index,
-                    hint,
-                    hint_term,
-                },
-            );
+            effects.send(from, Message::Conflict { term, asked: previous_index, hint, hint_term });
             return;
         }
         // The check proves a match only up to the end of this run. Later local entries may be from
@@ -443,8 +401,7 @@ impl Raft {
         self.must_acknowledge = true;
         if previous_index == self.log.last() {
             let lsn = effects.persist(Record::Append { run: run.clone() });
-            self.wal_positions
-                .on_append(lsn, run.first(), run.payload_bytes());
+            self.wal_positions.on_append(lsn, run.first(), run.payload_bytes());
             if run.kind() == EntryKind::Membership {
                 self.on_membership_appended(&run, effects);
             }
@@ -471,14 +428,11 @@ impl Raft {
             "leader completeness: {new_entries:?} would replace committed entries up to {}",
             self.commit
         );
-        let lsn = effects.persist(Record::Append {
-            run: new_entries.clone(),
-        });
+        let lsn = effects.persist(Record::Append { run: new_entries.clone() });
         if new_entries.first() <= self.log.last() {
             self.overwrite_record = Since::new(lsn, effects.durable());
         }
-        self.wal_positions
-            .on_append(lsn, new_entries.first(), new_entries.payload_bytes());
+        self.wal_positions.on_append(lsn, new_entries.first(), new_entries.payload_bytes());
         // A membership takes effect when it is appended, so truncating its entry reverts it.
         self.truncate_members(new_entries.first(), effects);
         self.log.truncate(new_entries.first().previous());
@@ -527,11 +481,7 @@ impl Raft {
             let (term, matched) = (self.term, self.verified_index);
             effects.send(from, Message::Appended { term, matched });
         }
-        let round = if accepts_quiescence {
-            rest::acceptance(round)
-        } else {
-            round
-        };
+        let round = if accepts_quiescence { rest::acceptance(round) } else { round };
         self.respond_to_heartbeat(from, round, effects);
     }
 
@@ -549,10 +499,7 @@ impl Raft {
         if core::mem::take(&mut self.must_acknowledge)
             && let Some(leader) = self.leader
         {
-            let message = Message::Appended {
-                term: self.term,
-                matched: self.verified_index,
-            };
+            let message = Message::Appended { term: self.term, matched: self.verified_index };
             // The persistence gate holds the acknowledgement until the entries are durable.
             effects.send(leader, message);
         }

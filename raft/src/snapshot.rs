@@ -39,16 +39,10 @@ pub(crate) fn send_snapshot(
     progress.offer_snapshot(manifest.clone());
     // A checkpoint is not announced. The event makes the application take a full snapshot.
     if !manifest.id.is_checkpoint() {
-        let message = Message::InstallSnapshot {
-            term,
-            manifest: manifest.clone(),
-        };
+        let message = Message::InstallSnapshot { term, manifest: manifest.clone() };
         effects.send_early(progress.peer, message, early_send_reason);
     }
-    effects.emit(Event::SendSnapshot {
-        to: progress.peer,
-        manifest,
-    });
+    effects.emit(Event::SendSnapshot { to: progress.peer, manifest });
 }
 
 impl Raft {
@@ -79,16 +73,13 @@ impl Raft {
         // The application cannot supply this: it learns of memberships when they are appended, not
         // when they are applied.
         manifest.members = self.members.as_of(manifest.index).clone();
-        let lsn = effects.persist(Record::Snapshot {
-            manifest: manifest.clone(),
-        });
+        let lsn = effects.persist(Record::Snapshot { manifest: manifest.clone() });
         self.wal_positions.set_snapshot_lsn(lsn);
         let compact_index = self.compaction_point(manifest.index);
         let is_full_snapshot = !manifest.id.is_checkpoint();
         self.members.apply_snapshot(manifest);
         self.log.compact(compact_index);
-        self.wal_positions
-            .on_compact(self.log.base(), self.log.last());
+        self.wal_positions.on_compact(self.log.base(), self.log.last());
         if is_full_snapshot {
             self.send_awaited_snapshot(effects);
         }
@@ -102,18 +93,9 @@ impl Raft {
             return;
         };
         for progress in &mut leader.progress {
-            if progress
-                .offered_snapshot()
-                .is_some_and(|manifest| manifest.id.is_checkpoint())
-            {
+            if progress.offered_snapshot().is_some_and(|manifest| manifest.id.is_checkpoint()) {
                 let history_and_base = (&self.members, self.log.base());
-                send_snapshot(
-                    history_and_base,
-                    progress,
-                    self.term,
-                    early_send_reason,
-                    effects,
-                );
+                send_snapshot(history_and_base, progress, self.term, early_send_reason, effects);
             }
         }
     }
@@ -126,10 +108,8 @@ impl Raft {
             // Include silent followers, which may be restarting.
             let min_matched = leader.progress.iter().map(|p| p.matched).min();
             let mut kept_bytes = 0;
-            for entries in self
-                .log
-                .runs_reversed()
-                .skip_while(|entries| entries.first() > covered_index)
+            for entries in
+                self.log.runs_reversed().skip_while(|entries| entries.first() > covered_index)
             {
                 kept_bytes += entries.payload_bytes();
                 if kept_bytes > self.config.keep_bytes
@@ -174,16 +154,12 @@ impl Raft {
     /// Frees log space: compacts entries that a snapshot covers and that were retained only to
     /// spare lagging followers a snapshot transfer.
     pub(crate) fn compact_through(&mut self, last_index: Index) {
-        let covered_index = self
-            .members
-            .snapshot()
-            .map_or(Index::ZERO, |manifest| manifest.index);
+        let covered_index = self.members.snapshot().map_or(Index::ZERO, |manifest| manifest.index);
         let compact_index = self
             .limit_compaction_for_transfers(covered_index.min(last_index), RECLAIM_AFTER_ROUNDS);
         if compact_index > self.log.base() {
             self.log.compact(compact_index);
-            self.wal_positions
-                .on_compact(self.log.base(), self.log.last());
+            self.wal_positions.on_compact(self.log.base(), self.log.last());
         }
     }
 
@@ -221,9 +197,7 @@ impl Raft {
             self.must_acknowledge = true;
             return;
         }
-        let lsn = effects.persist(Record::Snapshot {
-            manifest: manifest.clone(),
-        });
+        let lsn = effects.persist(Record::Snapshot { manifest: manifest.clone() });
         self.wal_positions.set_snapshot_lsn(lsn);
         // If the log contains the snapshot's last entry, keep the entries after it. This node may
         // have acknowledged them, and the leader may have counted that toward a commit.
@@ -233,8 +207,7 @@ impl Raft {
             self.log.reset(manifest.index, manifest.epoch);
             self.members.truncate(Index::ZERO);
         }
-        self.wal_positions
-            .on_compact(self.log.base(), self.log.last());
+        self.wal_positions.on_compact(self.log.base(), self.log.last());
         (self.commit, self.delivered_index) = (manifest.index, manifest.index);
         self.recorded_commit = manifest.index;
         self.verified_index = self.verified_index.max(manifest.index);

@@ -23,9 +23,7 @@ pub(crate) struct LeadershipTransfer {
 /// The responsive voter with the highest match index.
 fn best_transfer_target<'a>(followers: &'a [Progress], voters: &Joint) -> Option<&'a Progress> {
     let responsive_followers = followers.iter().filter(|p| p.is_responsive());
-    responsive_followers
-        .filter(|p| voters.contains(p.peer))
-        .max_by_key(|p| p.matched)
+    responsive_followers.filter(|p| voters.contains(p.peer)).max_by_key(|p| p.matched)
 }
 
 impl Raft {
@@ -54,11 +52,8 @@ impl Raft {
         let Some(target) = target.map(|progress| progress.peer) else {
             return self.reject_request(Some(token), Reason::Impossible, effects);
         };
-        leader.transfer = Some(LeadershipTransfer {
-            token: Some(token),
-            target,
-            is_target_notified: false,
-        });
+        leader.transfer =
+            Some(LeadershipTransfer { token: Some(token), target, is_target_notified: false });
         let min_election_timeout = *self.config.election_timeout.start();
         effects.set_timer(Timer::Transfer, min_election_timeout..=min_election_timeout);
     }
@@ -73,10 +68,7 @@ impl Raft {
             let early_send_reason = Early::Authority(self.term_record_lsn());
             effects.send_early(
                 target.peer,
-                Message::TimeoutNow {
-                    term,
-                    last: last_index,
-                },
+                Message::TimeoutNow { term, last: last_index },
                 early_send_reason,
             );
         }
@@ -93,19 +85,14 @@ impl Raft {
         let Some(transfer) = &mut leader.transfer else {
             return;
         };
-        let is_caught_up = leader
-            .progress
-            .iter()
-            .any(|p| p.peer == transfer.target && p.matched == last_index);
+        let is_caught_up =
+            leader.progress.iter().any(|p| p.peer == transfer.target && p.matched == last_index);
         if is_caught_up && !transfer.is_target_notified {
             transfer.is_target_notified = true;
             leader.reads.revoke_lease();
             effects.send_early(
                 transfer.target,
-                Message::TimeoutNow {
-                    term,
-                    last: last_index,
-                },
+                Message::TimeoutNow { term, last: last_index },
                 early_send_reason,
             );
         }

@@ -12,10 +12,7 @@ const LEADER: NodeId = NodeId(1);
 
 /// Three nodes, the first of which leads; nothing is kept by disks and applications.
 fn group_with_leader() -> Bare<Raft> {
-    let options = Options {
-        keep_bytes: 0,
-        ..Options::default()
-    };
+    let options = Options { keep_bytes: 0, ..Options::default() };
     let mut group = Bare::new(3, &options);
     group.settle(|_, _| None);
     for timer in [Timer::Quiet, Timer::Election] {
@@ -26,11 +23,7 @@ fn group_with_leader() -> Bare<Raft> {
 
 fn allocation_counters() -> [usize; 3] {
     let stats = ALLOCATOR.stats();
-    [
-        stats.allocations,
-        stats.reallocations,
-        stats.bytes_allocated,
-    ]
+    [stats.allocations, stats.reallocations, stats.bytes_allocated]
 }
 
 consensus_core::contract_tests! { replicated_log for Raft:

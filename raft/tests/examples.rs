@@ -83,16 +83,11 @@ fn a_configuration_store_continues_when_each_process_is_killed_in_turn() {
     let current_entry = store.ask(&["get", "/service/db"]).unwrap();
     let (revision, value) = current_entry.split_once(' ').unwrap();
     assert_eq!(value, "10.0.0.3");
-    store
-        .ask(&["cas", "/service/db", revision, "10.0.0.9"])
-        .unwrap();
+    store.ask(&["cas", "/service/db", revision, "10.0.0.9"]).unwrap();
     assert_eq!(next_line(&mut watch), "put /service/db 10.0.0.9");
 
     store.ask(&["put", "/other", "x"]).unwrap();
-    assert_eq!(
-        store.ask(&["list", "/service/"]).unwrap(),
-        "/service/db 10.0.0.9"
-    );
+    assert_eq!(store.ask(&["list", "/service/"]).unwrap(), "/service/db 10.0.0.9");
     store.ask(&["delete", "/service/db"]).unwrap();
     assert_eq!(next_line(&mut watch), "delete /service/db");
     let missing_error = store.ask(&["get", "/service/db"]).unwrap_err();
@@ -142,19 +137,13 @@ fn the_longest_lease_crashes_no_node_even_after_a_restart() {
     // An invalid command is rejected without a cluster.
     NODES.iter().for_each(|node| store.kill(*node));
     let overflow_error = store.ask(&["grant", &u64::MAX.to_string()]).unwrap_err();
-    assert!(
-        overflow_error.contains("is not a lease duration"),
-        "{overflow_error}"
-    );
+    assert!(overflow_error.contains("is not a lease duration"), "{overflow_error}");
 }
 
 fn wait_until_empty(queue: &Processes) {
     let started_at = Instant::now();
     while queue.ask(&["list", "9"]) != Ok(String::new()) {
-        assert!(
-            started_at.elapsed() < Duration::from_secs(60),
-            "it is never done"
-        );
+        assert!(started_at.elapsed() < Duration::from_secs(60), "it is never done");
     }
 }
 
@@ -169,24 +158,17 @@ fn an_unreported_job_reruns_at_the_next_leader_with_the_same_id() {
     let killing_job =
         format!("echo $JOB $EPOCH >> {job_log}; [ $(wc -l < {job_log}) -gt 1 ] || kill -9 $PPID");
     queue.ask(&["add", &killing_job]).unwrap();
-    queue
-        .ask(&["add", &format!("echo $JOB $EPOCH >> {job_log}")])
-        .unwrap();
+    queue.ask(&["add", &format!("echo $JOB $EPOCH >> {job_log}")]).unwrap();
     wait_until_empty(&queue);
     let log_contents = fs::read_to_string(&log_path).unwrap();
-    let job_runs = log_contents
-        .lines()
-        .map(|line| line.split_once(' ').unwrap());
+    let job_runs = log_contents.lines().map(|line| line.split_once(' ').unwrap());
     let job_runs = job_runs.map(|(job, epoch)| (job, epoch.parse::<u64>().unwrap()));
     let job_runs: Vec<_> = job_runs.collect();
     // On a busy machine there may be more leaders, each of which may repeat a job.
     let (first_run, second_run) = (job_runs[0], job_runs[1]);
     assert_eq!((first_run.0, second_run.0), ("1", "1"));
     assert!(job_runs.iter().any(|(job, _)| *job == "2"), "{job_runs:?}");
-    assert!(
-        first_run.1 < second_run.1,
-        "a new leader has a higher epoch"
-    );
+    assert!(first_run.1 < second_run.1, "a new leader has a higher epoch");
     assert!(NODES.iter().any(|node| queue.has_ended(*node)));
 }
 
@@ -199,9 +181,7 @@ fn start_single_node_queue(temp_dir: &TempDir) -> (Processes, PathBuf) {
     drop(reader);
     let mut node_command = queue.command(&["run", "1"]);
     node_command.stdin(Stdio::piped());
-    node_command
-        .stdout(writer.try_clone().unwrap())
-        .stderr(writer);
+    node_command.stdout(writer.try_clone().unwrap()).stderr(writer);
     queue.run_as(NODES[0], node_command);
     (queue, log_path)
 }
@@ -306,21 +286,13 @@ fn a_store_responds_over_http_at_every_node_while_others_are_killed() {
     (0..3).for_each(start_node);
     assert_eq!(request_with_retry(addresses[0], "GET", "").0, 404);
     for killed_index in 0..3 {
-        let (other_address, value) = (
-            addresses[(killed_index + 1) % 3],
-            format!("hello {killed_index}"),
-        );
+        let (other_address, value) =
+            (addresses[(killed_index + 1) % 3], format!("hello {killed_index}"));
         assert_eq!(request_with_retry(other_address, "PUT", &value).0, 204);
         store.kill(NODES[killed_index]);
-        assert_eq!(
-            request_with_retry(other_address, "GET", ""),
-            (200, value.clone())
-        );
+        assert_eq!(request_with_retry(other_address, "GET", ""), (200, value.clone()));
         start_node(killed_index);
-        assert_eq!(
-            request_with_retry(addresses[killed_index], "GET", ""),
-            (200, value)
-        );
+        assert_eq!(request_with_retry(addresses[killed_index], "GET", ""), (200, value));
     }
     assert_eq!(request_with_retry(addresses[1], "DELETE", "").0, 204);
     assert_eq!(request_with_retry(addresses[2], "GET", "").0, 404);
@@ -336,17 +308,11 @@ fn a_store_responds_over_http_at_every_node_while_others_are_killed() {
         ),
     );
     let oversized_body = "x".repeat(1_000_001);
-    assert_eq!(
-        request_with_retry(addresses[0], "PUT", &oversized_body).0,
-        400
-    );
+    assert_eq!(request_with_retry(addresses[0], "PUT", &oversized_body).0, 400);
     let huge_length_request =
         "GET /greeting HTTP/1.1\r\nhost: store\r\ncontent-length: 1000000000000000000\r\n\r\n";
     send_truncated_request(addresses[0], huge_length_request);
-    assert_eq!(
-        request_with_retry(addresses[0], "GET", ""),
-        (200, "whole".into())
-    );
+    assert_eq!(request_with_retry(addresses[0], "GET", ""), (200, "whole".into()));
 
     // A client that knows the present version gets the next one.
     let changes_response = http_get(addresses[1], "/greeting?after=0");
@@ -381,9 +347,7 @@ fn a_store_completes_requests_in_flight_on_sigterm() {
     let mut kill = Command::new("kill");
     kill.args(["-TERM", &node.process().to_string()]);
     assert!(kill.status().unwrap().success());
-    block_until("the port is closed", || {
-        TcpStream::connect(address).is_err()
-    });
+    block_until("the port is closed", || TcpStream::connect(address).is_err());
     open_stream.write_all(b"hello").unwrap();
     let mut response = String::new();
     open_stream.read_to_string(&mut response).unwrap();
@@ -414,9 +378,7 @@ fn a_store_over_tcp_survives_kills_and_a_lagging_node_catches_up_by_snapshot() {
     let run_client = |args: &[&str]| run_client_until(&store, args, |_| true);
     let status_field = |node: &str, name: &str| -> u64 {
         let status_output = run_client(&["status", node]);
-        let value = status_output
-            .lines()
-            .find_map(|line| line.strip_prefix(name));
+        let value = status_output.lines().find_map(|line| line.strip_prefix(name));
         value.unwrap().trim().parse().unwrap()
     };
     NODES.iter().for_each(|node| store.run(*node));
@@ -430,10 +392,7 @@ fn a_store_over_tcp_survives_kills_and_a_lagging_node_catches_up_by_snapshot() {
     let large_value = "x".repeat(100_000);
     for round in 0.. {
         run_client(&["put", "large", &large_value]);
-        if ["1", "2"]
-            .iter()
-            .all(|node| status_field(node, "compacted") >= missed_index)
-        {
+        if ["1", "2"].iter().all(|node| status_field(node, "compacted") >= missed_index) {
             break;
         }
         assert!(round < 1_000, "the logs are never compacted");
@@ -450,12 +409,7 @@ fn a_store_over_tcp_survives_kills_and_a_lagging_node_catches_up_by_snapshot() {
     // A write now needs node 3.
     store.run(NODES[1]);
     run_client(&["put", "late", "3"]);
-    for (key, value) in [
-        ("early", "1"),
-        ("missed", "2"),
-        ("late", "3"),
-        ("large", &large_value),
-    ] {
+    for (key, value) in [("early", "1"), ("missed", "2"), ("late", "3"), ("large", &large_value)] {
         assert_eq!(run_client(&["get", key]), value);
     }
 

@@ -13,10 +13,7 @@ mod planted_bugs {
     fn raft_fault_is_an_alias_of_planted_bug() {
         let fault: Fault = Fault::VoteBeforeDisk;
         assert!(Fault::ALL.contains(&fault));
-        let options = raft::Options {
-            fault: Some(fault),
-            ..raft::Options::default()
-        };
+        let options = raft::Options { fault: Some(fault), ..raft::Options::default() };
         assert_eq!(options.fault, Some(raft::PlantedBug::VoteBeforeDisk));
     }
 }
@@ -68,43 +65,19 @@ mod front {
     }
     fn message(it: Message) {
         match it {
-            Message::RequestVote {
-                term,
-                last,
-                last_term,
-                pre,
-                transfer,
-            } => {}
+            Message::RequestVote { term, last, last_term, pre, transfer } => {}
             Message::Vote { term, granted, pre } => {}
             Message::Append { term, run, commit } => {}
             Message::Appended { term, matched } => {}
-            Message::Conflict {
-                term,
-                asked,
-                hint,
-                hint_term,
-            } => {}
-            Message::Heartbeat {
-                term,
-                commit,
-                round,
-            } => {}
+            Message::Conflict { term, asked, hint, hint_term } => {}
+            Message::Heartbeat { term, commit, round } => {}
             Message::Heard { term, round } => {}
             Message::Commit { term, commit } => {}
             Message::InstallSnapshot { term, manifest } => {}
             Message::TimeoutNow { term, last } => {}
             Message::ReadIndex { term, boot, number } => {}
-            Message::ReadIndexed {
-                term,
-                boot,
-                number,
-                index,
-            } => {}
-            Message::Removed {
-                term,
-                index,
-                members,
-            } => {}
+            Message::ReadIndexed { term, boot, number, index } => {}
+            Message::Removed { term, index, members } => {}
         }
     }
     fn timer(it: Timer) {
@@ -134,26 +107,10 @@ mod front {
         }
     }
     fn status(it: Status) {
-        let Status {
-            role,
-            term,
-            leader,
-            last,
-            commit,
-            told,
-            base,
-            log_bytes,
-            peers,
-        } = it;
+        let Status { role, term, leader, last, commit, told, base, log_bytes, peers } = it;
     }
     fn peer(it: Peer) {
-        let Peer {
-            node,
-            matched,
-            next,
-            snapshot,
-            active,
-        } = it;
+        let Peer { node, matched, next, snapshot, active } = it;
     }
 }
 

@@ -13,10 +13,7 @@ type Cluster = BTreeMap<NodeId, (Node<MemoryStore>, Ledger)>;
 
 fn main() -> Result<(), NodeError> {
     // The default mode is not atomic in a partition.
-    let options = Options {
-        mode: Mode::Quorum,
-        ..Options::default()
-    };
+    let options = Options { mode: Mode::Quorum, ..Options::default() };
     let members = [1, 2, 3].map(NodeId);
     let (mut cluster, mut now) = (Cluster::new(), Duration::ZERO);
     for id in members {

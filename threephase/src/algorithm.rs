@@ -103,9 +103,7 @@ impl Algorithm for ThreePhase {
     /// The time until the last participant has timed out on its coordinator and finished its
     /// election.
     fn harmful_after(options: &Options) -> Duration {
-        options
-            .votes
-            .saturating_add(options.bound.saturating_mul(8))
+        options.votes.saturating_add(options.bound.saturating_mul(8))
     }
 
     /// In classic mode, no driver may scale the timeouts. A participant treats a coordinator as

@@ -115,10 +115,8 @@ impl Config {
     /// has been started; the operator must correct the configuration.
     pub fn new(node: NodeId, members: Members, options: Options) -> Result<Self, ConfigError> {
         let required_members = [Some(node), options.coordinator];
-        if let Some(non_member) = required_members
-            .into_iter()
-            .flatten()
-            .find(|node| !members.contains(*node))
+        if let Some(non_member) =
+            required_members.into_iter().flatten().find(|node| !members.contains(*node))
         {
             return Err(ConfigError::NotAMember(non_member));
         }
@@ -132,11 +130,7 @@ impl Config {
         if let Some((field, _)) = nonzero_checks.iter().find(|(_, is_positive)| !is_positive) {
             return Err(ConfigError::Zero(field));
         }
-        Ok(Self {
-            node,
-            members,
-            options,
-        })
+        Ok(Self { node, members, options })
     }
 
     /// This node's ID.
@@ -172,10 +166,7 @@ impl Config {
 
 /// The coordinator's own round, before any election.
 pub(crate) const fn initial_epoch(transaction: Transaction) -> Epoch {
-    Epoch {
-        round: 1,
-        node: transaction.coordinator,
-    }
+    Epoch { round: 1, node: transaction.coordinator }
 }
 
 /// Exponential backoff: 1 to 1.5 times `base · 2^min(round, 6)`.

@@ -90,29 +90,19 @@ impl LiveTransaction {
 impl Coordinator {
     pub(crate) const fn new(node: NodeId, boot: Boot) -> Self {
         Self {
-            last_transaction: Transaction {
-                coordinator: node,
-                boot,
-                sequence: 0,
-            },
+            last_transaction: Transaction { coordinator: node, boot, sequence: 0 },
             live: SequenceMap::new(),
             finished_outcomes: SequenceMap::new(),
         }
     }
 
     fn next_transaction(&self) -> Transaction {
-        Transaction {
-            sequence: self.last_transaction.sequence + 1,
-            ..self.last_transaction
-        }
+        Transaction { sequence: self.last_transaction.sequence + 1, ..self.last_transaction }
     }
 
     /// The oldest live transaction of this incarnation, or the next ID if there is none.
     fn oldest_live(&self) -> Transaction {
-        let incarnation_start = Transaction {
-            sequence: 0,
-            ..self.last_transaction
-        };
+        let incarnation_start = Transaction { sequence: 0, ..self.last_transaction };
         let oldest = self.live.range(incarnation_start..).next();
         oldest.map_or_else(|| self.next_transaction(), |(oldest, _)| *oldest)
     }
@@ -128,14 +118,12 @@ impl Coordinator {
 
     /// When the oldest decision that a participant has not acknowledged was made.
     pub(crate) fn oldest_unacknowledged_at(&self) -> Option<Time> {
-        self.live
-            .values()
-            .find_map(|live_transaction| match &live_transaction.phase {
-                Phase::Decided { decided_at, .. } => Some(**decided_at),
-                Phase::AwaitingBoots { .. }
-                | Phase::CollectingVotes { .. }
-                | Phase::PreCommitting { .. } => None,
-            })
+        self.live.values().find_map(|live_transaction| match &live_transaction.phase {
+            Phase::Decided { decided_at, .. } => Some(**decided_at),
+            Phase::AwaitingBoots { .. }
+            | Phase::CollectingVotes { .. }
+            | Phase::PreCommitting { .. } => None,
+        })
     }
 
     fn remember_outcome(
@@ -145,8 +133,7 @@ impl Coordinator {
         reason: AbortReason,
         config: &Config,
     ) {
-        self.finished_outcomes
-            .insert(transaction, (outcome, reason));
+        self.finished_outcomes.insert(transaction, (outcome, reason));
         while self.finished_outcomes.len() > config.options().remembered_max {
             self.finished_outcomes.pop_first();
         }
@@ -174,9 +161,7 @@ impl ThreePhase {
         }
         let live_transaction = LiveTransaction {
             participants,
-            phase: Phase::AwaitingBoots {
-                work: work.into_iter().collect(),
-            },
+            phase: Phase::AwaitingBoots { work: work.into_iter().collect() },
             waiters: vec![token],
             timeout_count: 0,
             record: OldestRecord::NONE,
@@ -189,10 +174,7 @@ impl ThreePhase {
         );
         // The transaction ID is unique without a record: it contains the boot number, which was
         // durable before startup.
-        effects.emit_early(
-            Event::Started { token, transaction },
-            Early::Authority(Lsn::ZERO),
-        );
+        effects.emit_early(Event::Started { token, transaction }, Early::Authority(Lsn::ZERO));
         let vote_timeout = self.config.options().votes;
         effects.set_timer(Timer::Coordinator(transaction), vote_timeout..=vote_timeout);
         self.send_can_commit(transaction, effects);
@@ -203,9 +185,7 @@ impl ThreePhase {
         let distinct_nodes: NodeSet = work.iter().map(|(node, _)| *node).collect();
         let is_member = |node| self.config.members().contains(node);
         if !self.config.coordinates() {
-            Some(Reason::NotCoordinator {
-                hint: self.config.options().coordinator,
-            })
+            Some(Reason::NotCoordinator { hint: self.config.options().coordinator })
         } else if distinct_nodes.is_empty()
             || distinct_nodes.len() < work.len()
             || !distinct_nodes.iter().all(is_member)
@@ -248,26 +228,16 @@ impl ThreePhase {
         }
         let boots = &self.known_boots;
         let with_boot = |node: &NodeId| Some((*node, *boots.get(node)?));
-        let Some(participants) = live_transaction
-            .participants
-            .iter()
-            .map(with_boot)
-            .collect::<Option<Vec<_>>>()
+        let Some(participants) =
+            live_transaction.participants.iter().map(with_boot).collect::<Option<Vec<_>>>()
         else {
             return;
         };
         let work = core::mem::take(work);
-        live_transaction.phase = Phase::CollectingVotes {
-            yes: NodeSet::default(),
-        };
+        live_transaction.phase = Phase::CollectingVotes { yes: NodeSet::default() };
         let participant_lists = core::iter::repeat_n(participants, work.len());
         for ((node, work), participants) in work.into_iter().zip(participant_lists) {
-            let message = Message::CanCommit {
-                transaction,
-                work,
-                participants,
-                oldest_live,
-            };
+            let message = Message::CanCommit { transaction, work, participants, oldest_live };
             // `CanCommit` does not bind the sender, so it depends on no record.
             self.send_after_record(Some(Lsn::ZERO), node, message, effects);
         }
@@ -315,10 +285,8 @@ impl ThreePhase {
             has_all_votes || planted!(self.config, SilenceIsConsent),
             "a pre-commit needs every vote: {transaction:?}"
         );
-        live_transaction.phase = Phase::PreCommitting {
-            acked_by: NodeSet::default(),
-            is_deposed: false,
-        };
+        live_transaction.phase =
+            Phase::PreCommitting { acked_by: NodeSet::default(), is_deposed: false };
         live_transaction.timeout_count = 0;
         self.send_phase_message(transaction, effects);
     }
@@ -334,11 +302,7 @@ impl ThreePhase {
             return;
         };
         let participant_count = live_transaction.participants.len();
-        let Phase::PreCommitting {
-            acked_by,
-            is_deposed,
-        } = &mut live_transaction.phase
-        else {
+        let Phase::PreCommitting { acked_by, is_deposed } = &mut live_transaction.phase else {
             return;
         };
         if live_transaction.participants.contains(&from) {
@@ -388,11 +352,8 @@ impl ThreePhase {
         );
         // If no participant has been asked to vote, none needs the outcome.
         let has_sent_can_commit = !matches!(live_transaction.phase, Phase::AwaitingBoots { .. });
-        let recipients = live_transaction
-            .participants
-            .iter()
-            .copied()
-            .filter(|_| has_sent_can_commit);
+        let recipients =
+            live_transaction.participants.iter().copied().filter(|_| has_sent_can_commit);
         live_transaction.phase = Phase::Decided {
             outcome,
             reason: reason.clone(),
@@ -402,19 +363,12 @@ impl ThreePhase {
         live_transaction.timeout_count = 0;
         if outcome == Outcome::Commit {
             let participants = live_transaction.participants.clone();
-            live_transaction.record = OldestRecord::new(effects.persist(Record::Committed {
-                transaction,
-                participants,
-            }));
+            live_transaction.record =
+                OldestRecord::new(effects.persist(Record::Committed { transaction, participants }));
         }
         for token in core::mem::take(&mut live_transaction.waiters) {
             let reason = reason.clone();
-            effects.emit(Event::Ended {
-                token,
-                transaction,
-                outcome,
-                reason,
-            });
+            effects.emit(Event::Ended { token, transaction, outcome, reason });
         }
         self.counters.count_outcome(outcome);
         if has_sent_can_commit {
@@ -446,13 +400,7 @@ impl ThreePhase {
             return;
         };
         effects.cancel_timer(Timer::Coordinator(transaction));
-        if let Phase::Decided {
-            outcome,
-            reason,
-            unacknowledged,
-            ..
-        } = live_transaction.phase
-        {
+        if let Phase::Decided { outcome, reason, unacknowledged, .. } = live_transaction.phase {
             // `oldest_live` may now pass this transaction, and the participants then discard it.
             assert!(
                 unacknowledged.is_empty(),
@@ -461,8 +409,7 @@ impl ThreePhase {
             if outcome == Outcome::Commit {
                 effects.persist_lazily(Record::End { transaction });
             }
-            self.coordinator
-                .remember_outcome(transaction, outcome, reason, &self.config);
+            self.coordinator.remember_outcome(transaction, outcome, reason, &self.config);
         }
     }
 }
@@ -482,10 +429,8 @@ impl ThreePhase {
             Phase::AwaitingBoots { work } => {
                 let is_known = |node: &NodeId| self.known_boots.contains_key(node);
                 let is_unreachable = |node: &NodeId| self.unreachable.contains(node);
-                let unresponsive_node = work
-                    .keys()
-                    .copied()
-                    .find(|node| is_unreachable(node) || !is_known(node));
+                let unresponsive_node =
+                    work.keys().copied().find(|node| is_unreachable(node) || !is_known(node));
                 let node = unresponsive_node.unwrap_or(transaction.coordinator);
                 let reason = AbortReason::Timeout { node };
                 self.decide(transaction, Outcome::Abort, reason, effects);
@@ -494,23 +439,16 @@ impl ThreePhase {
                 if planted!(self.config, SilenceIsConsent) {
                     return self.pre_commit(transaction, effects);
                 }
-                let unresponsive_node = live_transaction
-                    .participants
-                    .iter()
-                    .find(|node| !yes.contains(node));
-                let node = unresponsive_node
-                    .copied()
-                    .unwrap_or(transaction.coordinator);
+                let unresponsive_node =
+                    live_transaction.participants.iter().find(|node| !yes.contains(node));
+                let node = unresponsive_node.copied().unwrap_or(transaction.coordinator);
                 let reason = AbortReason::Timeout { node };
                 self.decide(transaction, Outcome::Abort, reason, effects);
             }
             // In classic mode, an unresponsive participant has failed and will ask for the outcome
             // when it recovers. At least one acknowledgement is required: if all sites fail now,
             // one participant must know that a commit was possible.
-            Phase::PreCommitting {
-                acked_by,
-                is_deposed,
-            } => {
+            Phase::PreCommitting { acked_by, is_deposed } => {
                 if self.config.is_classic() && !is_deposed && !acked_by.is_empty() {
                     self.decide(transaction, Outcome::Commit, AbortReason::None, effects);
                 } else {
@@ -533,10 +471,8 @@ impl ThreePhase {
         let (message, recipients, required_lsn): (_, NodeSet, _) = match &live_transaction.phase {
             Phase::AwaitingBoots { .. } | Phase::CollectingVotes { .. } => return,
             Phase::PreCommitting { acked_by, .. } => {
-                let unresponsive_nodes = live_transaction
-                    .participants
-                    .iter()
-                    .filter(|node| !acked_by.contains(node));
+                let unresponsive_nodes =
+                    live_transaction.participants.iter().filter(|node| !acked_by.contains(node));
                 let epoch = initial_epoch(transaction);
                 (
                     Message::PreCommit { transaction, epoch },
@@ -544,20 +480,12 @@ impl ThreePhase {
                     self.own_vote_lsn(transaction),
                 )
             }
-            Phase::Decided {
-                outcome,
-                unacknowledged,
-                ..
-            } => (
-                Message::decision(transaction, *outcome),
-                unacknowledged.clone(),
-                None,
-            ),
+            Phase::Decided { outcome, unacknowledged, .. } => {
+                (Message::decision(transaction, *outcome), unacknowledged.clone(), None)
+            }
         };
-        let timeout_range = backoff(
-            self.config.options().bound.saturating_mul(2),
-            live_transaction.timeout_count,
-        );
+        let timeout_range =
+            backoff(self.config.options().bound.saturating_mul(2), live_transaction.timeout_count);
         for node in recipients.iter() {
             self.send_after_record(required_lsn, node, message.clone(), effects);
         }
@@ -597,22 +525,15 @@ impl ThreePhase {
         if coordinator != self.config.node() && self.config.members().contains(coordinator) {
             // Only the transaction's coordinator knows. A transaction that is unknown here may be
             // in flight, or committed on other nodes.
-            let reason = Reason::NotCoordinator {
-                hint: Some(coordinator),
-            };
+            let reason = Reason::NotCoordinator { hint: Some(coordinator) };
             return effects.emit(Event::Rejected { token, reason });
         }
-        let ended_event = |outcome, reason| Event::Ended {
-            token,
-            transaction,
-            outcome,
-            reason,
-        };
+        let ended_event = |outcome, reason| Event::Ended { token, transaction, outcome, reason };
         if let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) {
             match &live_transaction.phase {
-                Phase::Decided {
-                    outcome, reason, ..
-                } => effects.emit(ended_event(*outcome, reason.clone())),
+                Phase::Decided { outcome, reason, .. } => {
+                    effects.emit(ended_event(*outcome, reason.clone()))
+                }
                 _ if live_transaction.waiters.len() > INQUIRIES_MAX => {
                     let reason = Reason::Busy;
                     effects.emit(Event::Rejected { token, reason });
@@ -626,10 +547,9 @@ impl ThreePhase {
             // This node has restarted since, so the participants finish the transaction. This node
             // is one of them.
             match participation.outcome() {
-                Some(outcome) => effects.emit(ended_event(
-                    outcome,
-                    reason_for_participant_decision(outcome),
-                )),
+                Some(outcome) => {
+                    effects.emit(ended_event(outcome, reason_for_participant_decision(outcome)))
+                }
                 None if participation.inquiries.len() >= INQUIRIES_MAX => {
                     let reason = Reason::Busy;
                     effects.emit(Event::Rejected { token, reason });

@@ -59,11 +59,7 @@ impl ParticipantTransaction {
             State::PreAborted => Stage::PreAborted,
             State::Preparing | State::Committed { .. } | State::Aborted { .. } => return None,
         };
-        Some(Report {
-            stage,
-            attempt: self.attempt_epoch,
-            recovered: self.recovered,
-        })
+        Some(Report { stage, attempt: self.attempt_epoch, recovered: self.recovered })
     }
 }
 
@@ -86,11 +82,8 @@ impl ThreePhase {
             node: own_id,
         };
         participation.joined_epoch = epoch;
-        participation.election = Some(Election {
-            epoch,
-            reports: BTreeMap::from([(own_id, report)]),
-            attempt: None,
-        });
+        participation.election =
+            Some(Election { epoch, reports: BTreeMap::from([(own_id, report)]), attempt: None });
         let participants = participation.participants.clone();
         // `Elect` waits for this record, so that a restarted node never reuses the round.
         effects.persist(Record::Elected { transaction, epoch });
@@ -100,11 +93,7 @@ impl ThreePhase {
         recipients.remove(&own_id);
         for node in recipients {
             let participants = participants.clone();
-            let message = Message::Elect {
-                transaction,
-                epoch,
-                participants,
-            };
+            let message = Message::Elect { transaction, epoch, participants };
             effects.send(node, message);
         }
         // If this node is also the transaction's coordinator, its own election deposes it.
@@ -118,14 +107,10 @@ impl ThreePhase {
         // be too short, so back off; otherwise the candidate might never hear from a quorum.
         let participation = self.participant.transactions.get(&transaction);
         let quorum_mode_participation = participation.filter(|_| !self.config.is_classic());
-        let backoff_exponent = quorum_mode_participation.map_or(0, |participation| {
-            participation.timeout_count.saturating_sub(1)
-        });
-        let timeout = *backoff(
-            self.config.options().bound.saturating_mul(2),
-            backoff_exponent,
-        )
-        .start();
+        let backoff_exponent = quorum_mode_participation
+            .map_or(0, |participation| participation.timeout_count.saturating_sub(1));
+        let timeout =
+            *backoff(self.config.options().bound.saturating_mul(2), backoff_exponent).start();
         effects.set_timer(Timer::Election(transaction), timeout..=timeout);
     }
 
@@ -142,14 +127,9 @@ impl ThreePhase {
             return;
         };
         let is_involved = from == transaction.coordinator
-            || participation
-                .participants
-                .iter()
-                .any(|(node, _)| *node == from);
-        let Some(election) = participation
-            .election
-            .as_mut()
-            .filter(|e| e.epoch == epoch && is_involved)
+            || participation.participants.iter().any(|(node, _)| *node == from);
+        let Some(election) =
+            participation.election.as_mut().filter(|e| e.epoch == epoch && is_involved)
         else {
             return;
         };
@@ -157,11 +137,7 @@ impl ThreePhase {
         if election.attempt.is_some() {
             return;
         }
-        let report = Report {
-            stage,
-            attempt: attempt_epoch,
-            recovered: has_recovered,
-        };
+        let report = Report { stage, attempt: attempt_epoch, recovered: has_recovered };
         election.reports.insert(from, report);
         self.advance_election(transaction, false, effects);
     }
@@ -181,11 +157,7 @@ impl ThreePhase {
         let Some(participation) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
-        if participation
-            .election
-            .as_ref()
-            .is_some_and(|e| e.epoch < elected_epoch)
-        {
+        if participation.election.as_ref().is_some_and(|e| e.epoch < elected_epoch) {
             participation.election = None;
             // The next campaign must exceed that round.
             participation.highest_refused_round =
@@ -229,9 +201,7 @@ impl ThreePhase {
                 self.decide_as_elected_coordinator(transaction, outcome, effects);
             } else if has_timed_out {
                 let missing_nodes = participation.participants.iter().map(|(node, _)| *node);
-                let missing_nodes = missing_nodes
-                    .filter(|node| !acked_by.contains(node))
-                    .collect();
+                let missing_nodes = missing_nodes.filter(|node| !acked_by.contains(node)).collect();
                 self.report_blocked(transaction, missing_nodes, effects);
             }
             return;
@@ -295,15 +265,11 @@ impl ThreePhase {
             epoch, participation.joined_epoch,
             "a candidate attempts only in the newest round that it has joined: {transaction:?}"
         );
-        election
-            .reports
-            .retain(|_, report| report.stage != Stage::Gone);
+        election.reports.retain(|_, report| report.stage != Stage::Gone);
         election.attempt = Some((outcome, BTreeSet::from([own_id])));
         let participants = participation.participants.iter().map(|(node, _)| *node);
         // A coordinator that is not a participant needs no pre-commit.
-        election
-            .reports
-            .retain(|node, _| participants.clone().any(|p| p == *node));
+        election.reports.retain(|node, _| participants.clone().any(|p| p == *node));
         let recipients: Vec<_> = participants
             .filter(|node| *node != own_id)
             .filter(|node| !self.config.is_classic() || election.reports.contains_key(node))
@@ -313,11 +279,7 @@ impl ThreePhase {
             Outcome::Commit => State::PreCommitted,
             Outcome::Abort => State::PreAborted,
         };
-        effects.persist(Record::Attempted {
-            transaction,
-            epoch,
-            outcome,
-        });
+        effects.persist(Record::Attempted { transaction, epoch, outcome });
         for node in recipients {
             effects.send(node, Message::attempt(transaction, epoch, outcome));
         }
@@ -336,14 +298,9 @@ impl ThreePhase {
         let Some(participation) = participation else {
             return;
         };
-        let is_participant = participation
-            .participants
-            .iter()
-            .any(|(node, _)| *node == from);
-        let election = participation
-            .election
-            .as_mut()
-            .filter(|e| e.epoch == epoch && is_participant);
+        let is_participant = participation.participants.iter().any(|(node, _)| *node == from);
+        let election =
+            participation.election.as_mut().filter(|e| e.epoch == epoch && is_participant);
         if let Some((_, acked_by)) = election.and_then(|e| e.attempt.as_mut()) {
             acked_by.insert(from);
             self.advance_election(transaction, false, effects);
@@ -370,10 +327,8 @@ impl ThreePhase {
             is_attempted || (self.config.is_classic() && outcome == Outcome::Abort),
             "a candidate decides only the outcome that it has attempted: {transaction:?}"
         );
-        let mut recipients: BTreeSet<_> = participation
-            .other_participants(own_id)
-            .into_iter()
-            .collect();
+        let mut recipients: BTreeSet<_> =
+            participation.other_participants(own_id).into_iter().collect();
         recipients.insert(transaction.coordinator);
         self.apply_outcome(transaction, outcome, effects);
         for node in recipients {
@@ -396,10 +351,7 @@ impl ThreePhase {
             !is_read_only(&participation.redo)
         });
         if awaits_outcome {
-            effects.emit(Event::Blocked {
-                transaction,
-                waiting_for,
-            });
+            effects.emit(Event::Blocked { transaction, waiting_for });
         }
         self.set_participant_timer(transaction, effects);
     }
@@ -430,9 +382,7 @@ impl ThreePhase {
                     (participants.to_vec(), State::Aborted { is_applied: true });
                 let participation =
                     ParticipantTransaction::new(transaction, participant_list, state);
-                self.participant
-                    .transactions
-                    .insert(transaction, participation);
+                self.participant.transactions.insert(transaction, participation);
                 self.set_participant_timer(transaction, effects);
             }
             let oldest_live = self.participant.oldest_live.get(&transaction.coordinator);
@@ -456,10 +406,7 @@ impl ThreePhase {
         };
         if epoch < participation.joined_epoch {
             let elected_epoch = participation.joined_epoch;
-            let message = Message::Refuse {
-                transaction,
-                elected: elected_epoch,
-            };
+            let message = Message::Refuse { transaction, elected: elected_epoch };
             return self.send(from, message, effects);
         }
         let message = Message::Report {
@@ -503,10 +450,9 @@ impl ThreePhase {
                     let outcome = *outcome;
                     return self.send_outcome(from, transaction, outcome, effects);
                 }
-                Some(Phase::PreCommitting { .. }) => (
-                    Stage::PreCommitted,
-                    crate::config::initial_epoch(transaction),
-                ),
+                Some(Phase::PreCommitting { .. }) => {
+                    (Stage::PreCommitted, crate::config::initial_epoch(transaction))
+                }
                 Some(Phase::AwaitingBoots { .. } | Phase::CollectingVotes { .. }) | None => {
                     (Stage::Gone, Epoch::default())
                 }

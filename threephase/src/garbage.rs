@@ -59,26 +59,17 @@ impl ThreePhase {
         effects: Option<&mut Effects<Self>>,
     ) {
         let watermarks = &mut self.participant.oldest_live;
-        let watermark = watermarks
-            .entry(oldest_live.coordinator)
-            .or_insert(oldest_live);
+        let watermark = watermarks.entry(oldest_live.coordinator).or_insert(oldest_live);
         *watermark = oldest_live.max(*watermark);
-        let incarnation_start = Transaction {
-            sequence: 0,
-            ..oldest_live
-        };
-        let participations = self
-            .participant
-            .transactions
-            .range(incarnation_start..oldest_live);
+        let incarnation_start = Transaction { sequence: 0, ..oldest_live };
+        let participations = self.participant.transactions.range(incarnation_start..oldest_live);
         let is_replay = effects.is_none();
         let obsolete_transactions = participations.filter(|(_, participation)| match is_replay {
             true => participation.outcome().is_some(),
             false => participation.is_outcome_applied(),
         });
-        let obsolete_transactions: Vec<_> = obsolete_transactions
-            .map(|(transaction, _)| *transaction)
-            .collect();
+        let obsolete_transactions: Vec<_> =
+            obsolete_transactions.map(|(transaction, _)| *transaction).collect();
         for transaction in &obsolete_transactions {
             self.participant.transactions.remove(transaction);
         }
@@ -144,11 +135,7 @@ impl ThreePhase {
                 return self.forget(transaction, effects);
             }
             for node in recipients {
-                let message = Message::Settle {
-                    transaction,
-                    outcome,
-                    boot: coordinator_boot,
-                };
+                let message = Message::Settle { transaction, outcome, boot: coordinator_boot };
                 effects.send(node, message);
             }
         }
@@ -205,9 +192,7 @@ impl ThreePhase {
 impl ThreePhase {
     /// Logs the resource's state. The commits that it covers are never sent to the resource again.
     pub(crate) fn on_checkpoint(&mut self, state: Bytes, effects: &mut Effects<Self>) {
-        self.participant
-            .redo_log
-            .retain(|_, redo_entry| !redo_entry.is_applied);
+        self.participant.redo_log.retain(|_, redo_entry| !redo_entry.is_applied);
         let uncheckpointed_commits = self.uncheckpointed_commits();
         let record = OldestRecord::new(effects.persist_lazily(Record::Checkpoint {
             state: state.clone(),
@@ -218,9 +203,7 @@ impl ThreePhase {
 
     fn uncheckpointed_commits(&self) -> Vec<Transaction> {
         let redo_entries = self.participant.redo_log.values();
-        redo_entries
-            .map(|redo_entry| redo_entry.transaction)
-            .collect()
+        redo_entries.map(|redo_entry| redo_entry.transaction).collect()
     }
 
     /// Rewrites the live records below `before_lsn`, a few per call, and releases that log prefix once
@@ -232,10 +215,9 @@ impl ThreePhase {
             && record.is_before(before_lsn)
         {
             let state = state.clone();
-            *record = OldestRecord::new(effects.persist_lazily(Record::Checkpoint {
-                state,
-                open: uncheckpointed_commits,
-            }));
+            *record = OldestRecord::new(
+                effects.persist_lazily(Record::Checkpoint { state, open: uncheckpointed_commits }),
+            );
         }
         let all_rewritten = self.rewrite_commits(before_lsn, &mut record_budget, effects)
             && self.rewrite_participations(before_lsn, &mut record_budget, effects)
@@ -297,10 +279,7 @@ impl ThreePhase {
                 participants,
                 redo: participation.redo.clone(),
                 // Sequence 0 claims nothing about older transactions.
-                oldest_live: Transaction {
-                    sequence: 0,
-                    ..transaction
-                },
+                oldest_live: Transaction { sequence: 0, ..transaction },
             }));
             let outcome = match participation.state {
                 State::PreCommitted => Some(Outcome::Commit),
@@ -309,11 +288,7 @@ impl ThreePhase {
             };
             if let Some(outcome) = outcome {
                 let epoch = participation.attempt_epoch;
-                effects.persist_lazily(Record::Attempted {
-                    transaction,
-                    epoch,
-                    outcome,
-                });
+                effects.persist_lazily(Record::Attempted { transaction, epoch, outcome });
             }
             let epoch = participation.joined_epoch;
             effects.persist_lazily(Record::Elected { transaction, epoch });

@@ -5,11 +5,7 @@ use consensus_core::{Boot, Effects, NodeId};
 
 impl ThreePhase {
     pub(crate) fn on_hello(&mut self, from: NodeId, boot: Boot, effects: &mut Effects<Self>) {
-        if self
-            .known_boots
-            .get(&from)
-            .is_some_and(|known_boot| *known_boot < boot)
-        {
+        if self.known_boots.get(&from).is_some_and(|known_boot| *known_boot < boot) {
             // The node has restarted, so it was down even if that was not reported.
             self.unreachable.insert(from);
         }

@@ -78,10 +78,7 @@ impl ThreePhaseInvariants {
         if condition {
             return Ok(());
         }
-        Err(Violation {
-            property: Self::PROPERTIES[property as usize],
-            detail: detail(),
-        })
+        Err(Violation { property: Self::PROPERTIES[property as usize], detail: detail() })
     }
 
     fn history_of(&mut self, transaction: Transaction) -> &mut TransactionHistory {
@@ -90,23 +87,16 @@ impl ThreePhaseInvariants {
 
     fn check_history(&mut self, transaction: Transaction) -> Result<(), Violation> {
         let history = self.history_of(transaction);
-        let contradicting_node = history
-            .committed_nodes
-            .intersection(&history.aborted_nodes)
-            .next();
+        let contradicting_node =
+            history.committed_nodes.intersection(&history.aborted_nodes).next();
         let contradicting_node = contradicting_node.copied();
         let outcomes_agree = !history.is_committed() || history.aborted_nodes.is_empty();
         let (is_committed, committing_coordinator) =
             (history.is_committed(), history.committing_coordinator);
-        let (committed_nodes, aborted_nodes) = (
-            history.committed_nodes.clone(),
-            history.aborted_nodes.clone(),
-        );
-        let missing_voter = history
-            .participants
-            .iter()
-            .copied()
-            .find(|node| !history.yes_voters.contains(node));
+        let (committed_nodes, aborted_nodes) =
+            (history.committed_nodes.clone(), history.aborted_nodes.clone());
+        let missing_voter =
+            history.participants.iter().copied().find(|node| !history.yes_voters.contains(node));
         self.check(Property::Stability, contradicting_node.is_none(), || {
             format!("{transaction}: node {contradicting_node:?} both committed and aborted")
         })?;
@@ -215,11 +205,7 @@ impl Invariants<ThreePhase> for ThreePhaseInvariants {
 
     fn sent(&mut self, node: NodeId, message: &Message) -> Result<(), Violation> {
         match message {
-            Message::Vote {
-                transaction,
-                yes: true,
-                ..
-            } => {
+            Message::Vote { transaction, yes: true, .. } => {
                 let is_valid = self.history_of(*transaction).yes_voters.contains(&node);
                 self.check(Property::VoteIsDurable, is_valid, || {
                     format!("{transaction}: node {node} says yes, its disk does not")
@@ -232,12 +218,7 @@ impl Invariants<ThreePhase> for ThreePhaseInvariants {
                     format!("{transaction}: node {node} acknowledges round {epoch}, its disk does not hold it")
                 })
             }
-            Message::Report {
-                transaction,
-                epoch,
-                stage,
-                ..
-            } if *stage != crate::Stage::Gone => {
+            Message::Report { transaction, epoch, stage, .. } if *stage != crate::Stage::Gone => {
                 let history = self.history_of(*transaction);
                 let stored_epoch = history.joined_epochs.get(&node).copied();
                 // A coordinator that is not a participant has no state to persist.
@@ -258,18 +239,13 @@ impl Invariants<ThreePhase> for ThreePhaseInvariants {
         let (transaction, outcome) = match event {
             Event::Commit { transaction, .. } => (*transaction, Outcome::Commit),
             Event::Abort { transaction } => (*transaction, Outcome::Abort),
-            Event::Ended {
-                transaction,
-                outcome,
-                ..
-            } => return self.check_client_outcome(node, *transaction, *outcome),
+            Event::Ended { transaction, outcome, .. } => {
+                return self.check_client_outcome(node, *transaction, *outcome);
+            }
             _ => return Ok(()),
         };
-        let first_outcome = *self
-            .history_of(transaction)
-            .reported_outcomes
-            .entry(node)
-            .or_insert(outcome);
+        let first_outcome =
+            *self.history_of(transaction).reported_outcomes.entry(node).or_insert(outcome);
         self.check(Property::Stability, first_outcome == outcome, || {
             format!(
                 "{transaction}: the resource of node {node} was told {first_outcome:?}, then {outcome:?}"

@@ -37,10 +37,7 @@ impl Field for Epoch {
         self.node.put(out);
     }
     fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(Self {
-            round: Field::take(input)?,
-            node: Field::take(input)?,
-        })
+        Ok(Self { round: Field::take(input)?, node: Field::take(input)? })
     }
 }
 
@@ -68,10 +65,7 @@ impl Field for Stage {
             1 => Ok(Self::Wait),
             2 => Ok(Self::PreCommitted),
             3 => Ok(Self::PreAborted),
-            kind => Err(DecodeError::UnknownKind {
-                kind: kind as u8,
-                what: "Stage",
-            }),
+            kind => Err(DecodeError::UnknownKind { kind: kind as u8, what: "Stage" }),
         }
     }
 }

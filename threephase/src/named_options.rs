@@ -23,9 +23,7 @@ pub(crate) fn all() -> Vec<ThreePhaseOption> {
         ThreePhaseOption::choice("coordinator", "first|any", |options, value| {
             options.coordinator = (value == "first").then_some(NodeId(1))
         }),
-        ThreePhaseOption::choice("eager", "off|on", |options, value| {
-            options.eager = value == "on"
-        }),
+        ThreePhaseOption::choice("eager", "off|on", |options, value| options.eager = value == "on"),
         ThreePhaseOption::time("bound", |options, value| options.bound = value),
         ThreePhaseOption::time("votes", |options, value| options.votes = value),
     ]

@@ -129,12 +129,7 @@ impl Protocol for ThreePhase {
 impl ThreePhase {
     fn on_message(&mut self, from: NodeId, message: Message, effects: &mut Effects<Self>) {
         match message {
-            Message::CanCommit {
-                transaction,
-                work,
-                participants,
-                oldest_live,
-            } => {
+            Message::CanCommit { transaction, work, participants, oldest_live } => {
                 if from == transaction.coordinator && from == oldest_live.coordinator {
                     self.note_boot(from, transaction.boot);
                     self.forget_before(oldest_live, Some(&mut *effects));
@@ -143,11 +138,9 @@ impl ThreePhase {
                     self.counters.refused.foreign_transactions += 1;
                 }
             }
-            Message::Vote {
-                transaction,
-                yes,
-                reason,
-            } => self.on_vote(from, transaction, yes, reason, effects),
+            Message::Vote { transaction, yes, reason } => {
+                self.on_vote(from, transaction, yes, reason, effects)
+            }
             Message::PreCommit { transaction, epoch } => {
                 self.on_attempt(from, transaction, epoch, Outcome::Commit, effects);
             }
@@ -166,39 +159,22 @@ impl ThreePhase {
             Message::Acknowledge { transaction } => {
                 self.on_acknowledge(from, transaction, effects);
             }
-            Message::Elect {
-                transaction,
-                epoch,
-                participants,
-            } => {
+            Message::Elect { transaction, epoch, participants } => {
                 if epoch.node == from {
                     self.on_elect(from, transaction, epoch, &participants, effects);
                 } else {
                     self.counters.refused.foreign_transactions += 1;
                 }
             }
-            Message::Report {
-                transaction,
-                epoch,
-                stage,
-                attempt,
-                recovered,
-            } => self.on_report(
-                from,
-                transaction,
-                epoch,
-                (stage, attempt, recovered),
-                effects,
-            ),
-            Message::Refuse {
-                transaction,
-                elected: elected_epoch,
-            } => self.on_refuse(transaction, elected_epoch, effects),
-            Message::Settle {
-                transaction,
-                outcome,
-                boot,
-            } => self.on_settle(from, transaction, outcome, boot, effects),
+            Message::Report { transaction, epoch, stage, attempt, recovered } => {
+                self.on_report(from, transaction, epoch, (stage, attempt, recovered), effects)
+            }
+            Message::Refuse { transaction, elected: elected_epoch } => {
+                self.on_refuse(transaction, elected_epoch, effects)
+            }
+            Message::Settle { transaction, outcome, boot } => {
+                self.on_settle(from, transaction, outcome, boot, effects)
+            }
             Message::Settled { transaction } => self.on_settled(from, transaction, effects),
             Message::Greet {} => {
                 let boot = self.boot;
@@ -231,10 +207,7 @@ impl ThreePhase {
             }
             Request::ListInDoubt { token } => {
                 let transactions = self.list_in_doubt(usize::MAX);
-                effects.emit(Event::InDoubt {
-                    token,
-                    transactions,
-                });
+                effects.emit(Event::InDoubt { token, transactions });
             }
         }
     }

@@ -61,10 +61,8 @@ impl ThreePhase {
         }
         // The abort may have overtaken this request and been dropped for lack of room. A yes vote
         // would then wait forever, because the other nodes have forgotten the transaction.
-        let newest_dropped_abort = self
-            .participant
-            .newest_dropped_abort
-            .get(&transaction.coordinator);
+        let newest_dropped_abort =
+            self.participant.newest_dropped_abort.get(&transaction.coordinator);
         let may_be_aborted =
             newest_dropped_abort.is_some_and(|dropped_abort| transaction <= *dropped_abort);
         if may_be_aborted || self.participant.transactions.len() >= self.config.options().parts_max
@@ -73,9 +71,7 @@ impl ThreePhase {
         }
         let participation =
             ParticipantTransaction::new(transaction, participants, State::Preparing);
-        self.participant
-            .transactions
-            .insert(transaction, participation);
+        self.participant.transactions.insert(transaction, participation);
         self.set_participant_timer(transaction, effects);
         // The request to the resource depends on no record and does not bind this node.
         let early_send_reason = Early::Authority(Lsn::ZERO);
@@ -89,11 +85,8 @@ impl ThreePhase {
         reason: &'static [u8],
         effects: &mut Effects<Self>,
     ) {
-        let message = Message::Vote {
-            transaction,
-            yes: is_yes,
-            reason: Bytes::from_static(reason),
-        };
+        let message =
+            Message::Vote { transaction, yes: is_yes, reason: Bytes::from_static(reason) };
         self.send(transaction.coordinator, message, effects);
     }
 
@@ -118,11 +111,7 @@ impl ThreePhase {
                 // A no vote needs no record, because the absence of a `Voted` record is never taken
                 // as yes.
                 participation.state = State::Aborted { is_applied: true };
-                let message = Message::Vote {
-                    transaction,
-                    yes: false,
-                    reason,
-                };
+                let message = Message::Vote { transaction, yes: false, reason };
                 return self.send(transaction.coordinator, message, effects);
             }
         };
@@ -139,11 +128,7 @@ impl ThreePhase {
         }));
         self.set_participant_timer(transaction, effects);
         if planted!(self.config, VoteBeforeDisk) && transaction.coordinator != self.config.node() {
-            let message = Message::Vote {
-                transaction,
-                yes: true,
-                reason: Bytes::new(),
-            };
+            let message = Message::Vote { transaction, yes: true, reason: Bytes::new() };
             return effects.send_early(transaction.coordinator, message, Early::QuorumHolds);
         }
         self.send_vote(transaction, true, b"", effects);
@@ -176,10 +161,7 @@ impl ThreePhase {
         // [KeidarDolev98].
         if epoch < participation.joined_epoch {
             let elected_epoch = participation.joined_epoch;
-            let message = Message::Refuse {
-                transaction,
-                elected: elected_epoch,
-            };
+            let message = Message::Refuse { transaction, elected: elected_epoch };
             return self.send(from, message, effects);
         }
         let new_state = match outcome {
@@ -189,16 +171,9 @@ impl ThreePhase {
         // A newer attempt may replace a pre-commit with a pre-abort, or the reverse: neither is a
         // decision. A retransmission is only acknowledged again.
         if participation.attempt_epoch != epoch {
-            effects.persist(Record::Attempted {
-                transaction,
-                epoch,
-                outcome,
-            });
-            (
-                participation.joined_epoch,
-                participation.attempt_epoch,
-                participation.state,
-            ) = (epoch, epoch, new_state);
+            effects.persist(Record::Attempted { transaction, epoch, outcome });
+            (participation.joined_epoch, participation.attempt_epoch, participation.state) =
+                (epoch, epoch, new_state);
             participation.election = None;
             self.set_participant_timer(transaction, effects);
         }
@@ -246,19 +221,14 @@ impl ThreePhase {
             // before logging its vote, and may hold a heuristic commit by now.
             let must_notify_resource = should_remember_abort && self.boot > Boot(1);
             if should_remember_abort && has_room {
-                let state = State::Aborted {
-                    is_applied: !must_notify_resource,
-                };
+                let state = State::Aborted { is_applied: !must_notify_resource };
                 let participation = ParticipantTransaction::new(transaction, Vec::new(), state);
-                self.participant
-                    .transactions
-                    .insert(transaction, participation);
+                self.participant.transactions.insert(transaction, participation);
                 self.set_participant_timer(transaction, effects);
             } else if outcome == Outcome::Abort && !has_room {
                 let dropped_aborts = &mut self.participant.newest_dropped_abort;
-                let newest_dropped_abort = dropped_aborts
-                    .entry(transaction.coordinator)
-                    .or_insert(transaction);
+                let newest_dropped_abort =
+                    dropped_aborts.entry(transaction.coordinator).or_insert(transaction);
                 *newest_dropped_abort = transaction.max(*newest_dropped_abort);
             }
             if must_notify_resource {
@@ -323,18 +293,13 @@ impl ThreePhase {
         let Some(participation) = self.participant.transactions.get_mut(&transaction) else {
             return;
         };
-        assert!(
-            participation.outcome().is_none(),
-            "a decision never changes: {transaction:?}"
-        );
+        assert!(participation.outcome().is_none(), "a decision never changes: {transaction:?}");
         assert!(
             outcome == Outcome::Abort || participation.is_in_doubt(),
             "a commit needs this participant's yes vote: {transaction:?}"
         );
-        let (has_voted_yes, redo) = (
-            participation.is_in_doubt(),
-            core::mem::take(&mut participation.redo),
-        );
+        let (has_voted_yes, redo) =
+            (participation.is_in_doubt(), core::mem::take(&mut participation.redo));
         let inquiries = core::mem::take(&mut participation.inquiries);
         self.participant.in_doubt.remove(&transaction);
         participation.election = None;
@@ -344,18 +309,11 @@ impl ThreePhase {
             Outcome::Abort => 0,
         };
         participation.state = match outcome {
-            Outcome::Commit => State::Committed {
-                order: commit_order,
-                is_applied: false,
-            },
+            Outcome::Commit => State::Committed { order: commit_order, is_applied: false },
             Outcome::Abort => State::Aborted { is_applied: false },
         };
         if has_voted_yes {
-            effects.persist(Record::Decided {
-                transaction,
-                outcome,
-                order: commit_order,
-            });
+            effects.persist(Record::Decided { transaction, outcome, order: commit_order });
         }
         for token in inquiries {
             effects.emit(Event::Ended {
@@ -413,10 +371,7 @@ impl ThreePhase {
     ) {
         let participation = self.participant.transactions.get_mut(&transaction);
         let commit_order = match participation.map(|participation| &mut participation.state) {
-            Some(State::Committed {
-                order: commit_order,
-                is_applied,
-            }) => {
+            Some(State::Committed { order: commit_order, is_applied }) => {
                 *is_applied = true;
                 Some(*commit_order)
             }
@@ -437,8 +392,7 @@ impl ThreePhase {
             }
         };
         if let Some(commit_order) = commit_order {
-            self.participant
-                .mark_commit_applied(commit_order, durability);
+            self.participant.mark_commit_applied(commit_order, durability);
         }
         self.acknowledge(transaction, effects);
         self.forget_if_finished_everywhere(transaction, effects);
@@ -457,10 +411,7 @@ impl ThreePhase {
             let mut redo_entries = self.participant.redo_log.values();
             let committed_entry =
                 redo_entries.find(|redo_entry| redo_entry.transaction == transaction);
-            match (
-                participation.map(|participation| participation.state),
-                committed_entry,
-            ) {
+            match (participation.map(|participation| participation.state), committed_entry) {
                 (_, Some(redo_entry)) => {
                     let redo = redo_entry.redo.clone();
                     effects.emit(Event::Commit { transaction, redo });
@@ -513,15 +464,13 @@ impl ThreePhase {
             return;
         };
         let (own_id, options) = (self.config.node(), self.config.options());
-        let lower_participants = participation
-            .participants
-            .iter()
-            .filter(|(node, _)| *node < own_id);
+        let lower_participants =
+            participation.participants.iter().filter(|(node, _)| *node < own_id);
         let rank = lower_participants.count() as u32;
         let base_timeout = match participation.state {
-            State::Preparing | State::Wait if !participation.recovered => options
-                .votes
-                .saturating_add(options.bound.saturating_mul(4)),
+            State::Preparing | State::Wait if !participation.recovered => {
+                options.votes.saturating_add(options.bound.saturating_mul(4))
+            }
             State::Committed { .. } | State::Aborted { .. } => options.bound.saturating_mul(30),
             _ => options.bound.saturating_mul(4),
         };
@@ -539,10 +488,8 @@ impl ThreePhase {
             let Some(participation) = self.participant.transactions.get_mut(&transaction) else {
                 continue;
             };
-            let is_participant = participation
-                .participants
-                .iter()
-                .any(|(participant, _)| *participant == node);
+            let is_participant =
+                participation.participants.iter().any(|(participant, _)| *participant == node);
             // After a single timeout, the backoff has not grown yet.
             if participation.timeout_count > 1
                 && (is_participant || transaction.coordinator == node)
@@ -583,10 +530,8 @@ impl ThreePhase {
         let own_id = self.config.node();
         let in_doubt = self.participant.in_doubt().take(limit);
         let in_doubt = in_doubt.map(|(transaction, participation)| {
-            let (mut resolvers, coordinator) = (
-                participation.other_participants(own_id),
-                transaction.coordinator,
-            );
+            let (mut resolvers, coordinator) =
+                (participation.other_participants(own_id), transaction.coordinator);
             // Add the coordinator, which need not be a participant. A coordinator without other
             // participants lists itself, because an empty list means that an operator is needed.
             if !resolvers.contains(&coordinator) && (coordinator != own_id || resolvers.is_empty())

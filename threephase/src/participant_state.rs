@@ -124,19 +124,13 @@ impl ParticipantTransaction {
     }
 
     pub(crate) const fn is_in_doubt(&self) -> bool {
-        matches!(
-            self.state,
-            State::Wait | State::PreCommitted | State::PreAborted
-        )
+        matches!(self.state, State::Wait | State::PreCommitted | State::PreAborted)
     }
 
     pub(crate) const fn is_outcome_applied(&self) -> bool {
         matches!(
             self.state,
-            State::Committed {
-                is_applied: true,
-                ..
-            } | State::Aborted { is_applied: true }
+            State::Committed { is_applied: true, .. } | State::Aborted { is_applied: true }
         )
     }
 
@@ -156,10 +150,8 @@ impl Participant {
 
     /// Scans all parts for in-doubt transactions.
     fn scan_in_doubt(&self) -> impl Iterator<Item = &Transaction> {
-        let in_doubt = self
-            .transactions
-            .iter()
-            .filter(|(_, participation)| participation.is_in_doubt());
+        let in_doubt =
+            self.transactions.iter().filter(|(_, participation)| participation.is_in_doubt());
         in_doubt.map(|(transaction, _)| transaction)
     }
 
@@ -181,16 +173,13 @@ impl Participant {
     }
 
     pub(crate) fn oldest_in_doubt_since(&self) -> Option<Time> {
-        self.in_doubt()
-            .map(|(_, participation)| *participation.voted_at)
-            .min()
+        self.in_doubt().map(|(_, participation)| *participation.voted_at).min()
     }
 
     /// Summarizes the in-doubt transactions. Excludes read-only ones, which hold no locks.
     pub(crate) fn unresolved(&self) -> Unresolved {
-        let prepared_participations = self
-            .in_doubt()
-            .filter(|(_, participation)| !is_read_only(&participation.redo));
+        let prepared_participations =
+            self.in_doubt().filter(|(_, participation)| !is_read_only(&participation.redo));
         let vote_times = prepared_participations.map(|(_, participation)| *participation.voted_at);
         Unresolved::new(vote_times.clone().count(), vote_times.min())
     }

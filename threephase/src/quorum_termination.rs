@@ -27,10 +27,8 @@ pub(crate) fn evaluate(
 ) -> Verdict {
     let has_reported = |node: &NodeId| election.reports.contains_key(node);
     let participants = participation.participants.iter().map(|(node, _)| *node);
-    let missing_nodes: alloc::vec::Vec<_> = participants
-        .clone()
-        .filter(|node| !has_reported(node))
-        .collect();
+    let missing_nodes: alloc::vec::Vec<_> =
+        participants.clone().filter(|node| !has_reported(node)).collect();
     let reports = participants.filter_map(|node| election.reports.get(&node).copied());
     let report_count = reports.clone().count();
     if report_count < majority(participation.participants.len()) {

@@ -111,9 +111,9 @@ impl Record {
     /// nothing: after a restore, it may concern a transaction that this disk has never seen.
     pub(crate) fn boot_of(&self, node: NodeId) -> Option<Boot> {
         match self {
-            Self::Voted { participants, .. } => participants
-                .iter()
-                .find_map(|(id, boot)| (*id == node).then_some(*boot)),
+            Self::Voted { participants, .. } => {
+                participants.iter().find_map(|(id, boot)| (*id == node).then_some(*boot))
+            }
             Self::Committed { transaction, .. } | Self::Effect { transaction, .. } => {
                 (transaction.coordinator == node).then_some(transaction.boot)
             }

@@ -18,12 +18,7 @@ use consensus_core::{
 impl ThreePhase {
     pub(crate) fn replay(&mut self, lsn: Lsn, record: Record) {
         match record {
-            Record::Voted {
-                transaction,
-                participants,
-                redo,
-                oldest_live,
-            } => {
+            Record::Voted { transaction, participants, redo, oldest_live } => {
                 self.forget_before(oldest_live, None);
                 let participation = ParticipantTransaction {
                     redo,
@@ -32,20 +27,14 @@ impl ThreePhase {
                     ..ParticipantTransaction::new(transaction, participants, State::Wait)
                 };
                 // A rewritten record may come after the outcome of its transaction.
-                self.participant
-                    .transactions
-                    .get_or_insert_with(transaction, || participation);
+                self.participant.transactions.get_or_insert_with(transaction, || participation);
             }
             Record::Elected { transaction, epoch } => {
                 if let Some(participation) = self.participant.transactions.get_mut(&transaction) {
                     participation.joined_epoch = participation.joined_epoch.max(epoch);
                 }
             }
-            Record::Attempted {
-                transaction,
-                epoch,
-                outcome,
-            } => {
+            Record::Attempted { transaction, epoch, outcome } => {
                 if let Some(participation) = self.participant.transactions.get_mut(&transaction)
                     && participation.is_in_doubt()
                     && epoch >= participation.attempt_epoch
@@ -58,15 +47,10 @@ impl ThreePhase {
                     participation.joined_epoch = participation.joined_epoch.max(epoch);
                 }
             }
-            Record::Decided {
-                transaction,
-                outcome,
-                order: commit_order,
-            } => self.replay_decision(transaction, outcome, commit_order),
-            Record::Committed {
-                transaction,
-                participants,
-            } => {
+            Record::Decided { transaction, outcome, order: commit_order } => {
+                self.replay_decision(transaction, outcome, commit_order)
+            }
+            Record::Committed { transaction, participants } => {
                 let live_transaction =
                     LiveTransaction::recovered_commit(participants, OldestRecord::new(lsn));
                 self.coordinator.live.insert(transaction, live_transaction);
@@ -74,31 +58,18 @@ impl ThreePhase {
             Record::End { transaction } => {
                 self.coordinator.live.remove(&transaction);
             }
-            Record::Over {
-                transaction,
-                participants,
-                outcome,
-            } => {
+            Record::Over { transaction, participants, outcome } => {
                 let state = match outcome {
-                    Outcome::Commit => State::Committed {
-                        order: 0,
-                        is_applied: true,
-                    },
+                    Outcome::Commit => State::Committed { order: 0, is_applied: true },
                     Outcome::Abort => State::Aborted { is_applied: false },
                 };
                 let participation = ParticipantTransaction {
                     record: OldestRecord::new(lsn),
                     ..ParticipantTransaction::new(transaction, participants, state)
                 };
-                self.participant
-                    .transactions
-                    .get_or_insert_with(transaction, || participation);
+                self.participant.transactions.get_or_insert_with(transaction, || participation);
             }
-            Record::Effect {
-                transaction,
-                order: commit_order,
-                redo,
-            } => {
+            Record::Effect { transaction, order: commit_order, redo } => {
                 self.participant.commit_count = self.participant.commit_count.max(commit_order);
                 let redo_entry = RedoEntry {
                     transaction,
@@ -106,14 +77,9 @@ impl ThreePhase {
                     is_applied: false,
                     record: OldestRecord::new(lsn),
                 };
-                self.participant
-                    .redo_log
-                    .get_or_insert_with(commit_order, || redo_entry);
+                self.participant.redo_log.get_or_insert_with(commit_order, || redo_entry);
             }
-            Record::Checkpoint {
-                state,
-                open: uncheckpointed_commits,
-            } => {
+            Record::Checkpoint { state, open: uncheckpointed_commits } => {
                 let redo_log = &mut self.participant.redo_log;
                 redo_log.retain(|_, redo_entry| {
                     uncheckpointed_commits.contains(&redo_entry.transaction)
@@ -133,10 +99,7 @@ impl ThreePhase {
         }
         match outcome {
             Outcome::Commit => {
-                participation.state = State::Committed {
-                    order: commit_order,
-                    is_applied: true,
-                };
+                participation.state = State::Committed { order: commit_order, is_applied: true };
                 let redo = core::mem::take(&mut participation.redo);
                 if is_read_only(&redo) {
                     return;
@@ -219,18 +182,12 @@ impl ThreePhase {
         }
         for (commit_order, redo_entry) in self.participant.redo_log.iter() {
             let transaction = redo_entry.transaction;
-            effects.emit(Event::Commit {
-                transaction,
-                redo: redo_entry.redo.clone(),
-            });
+            effects.emit(Event::Commit { transaction, redo: redo_entry.redo.clone() });
             // The transaction is not finished until the resource has applied it again.
             if let Some(participation) = self.participant.transactions.get_mut(&transaction)
                 && participation.outcome() == Some(Outcome::Commit)
             {
-                participation.state = State::Committed {
-                    order: *commit_order,
-                    is_applied: false,
-                };
+                participation.state = State::Committed { order: *commit_order, is_applied: false };
             }
         }
     }

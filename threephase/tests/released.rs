@@ -13,10 +13,7 @@ mod planted_bugs {
     fn threephase_fault_is_an_alias_of_planted_bug() {
         let fault: Fault = Fault::VoteBeforeDisk;
         assert!(Fault::ALL.contains(&fault));
-        let options = threephase::Options {
-            fault: Some(fault),
-            ..threephase::Options::default()
-        };
+        let options = threephase::Options { fault: Some(fault), ..threephase::Options::default() };
         assert_eq!(options.fault, Some(threephase::PlantedBug::VoteBeforeDisk));
     }
 }
@@ -58,44 +55,18 @@ mod front {
     }
     fn message(it: Message) {
         match it {
-            Message::CanCommit {
-                transaction,
-                work,
-                participants,
-                oldest_live,
-            } => {}
-            Message::Vote {
-                transaction,
-                yes,
-                reason,
-            } => {}
+            Message::CanCommit { transaction, work, participants, oldest_live } => {}
+            Message::Vote { transaction, yes, reason } => {}
             Message::PreCommit { transaction, epoch } => {}
             Message::PreAbort { transaction, epoch } => {}
             Message::Attempted { transaction, epoch } => {}
             Message::DoCommit { transaction } => {}
             Message::DoAbort { transaction } => {}
             Message::Acknowledge { transaction } => {}
-            Message::Elect {
-                transaction,
-                epoch,
-                participants,
-            } => {}
-            Message::Report {
-                transaction,
-                epoch,
-                stage,
-                attempt,
-                recovered,
-            } => {}
-            Message::Refuse {
-                transaction,
-                elected,
-            } => {}
-            Message::Settle {
-                transaction,
-                outcome,
-                boot,
-            } => {}
+            Message::Elect { transaction, epoch, participants } => {}
+            Message::Report { transaction, epoch, stage, attempt, recovered } => {}
+            Message::Refuse { transaction, elected } => {}
+            Message::Settle { transaction, outcome, boot } => {}
             Message::Settled { transaction } => {}
             Message::Greet {} => {}
             Message::Hello { boot } => {}
@@ -110,38 +81,14 @@ mod front {
     }
     fn record(it: Record) {
         match it {
-            Record::Voted {
-                transaction,
-                participants,
-                redo,
-                oldest_live,
-            } => {}
+            Record::Voted { transaction, participants, redo, oldest_live } => {}
             Record::Elected { transaction, epoch } => {}
-            Record::Attempted {
-                transaction,
-                epoch,
-                outcome,
-            } => {}
-            Record::Decided {
-                transaction,
-                outcome,
-                order,
-            } => {}
-            Record::Committed {
-                transaction,
-                participants,
-            } => {}
+            Record::Attempted { transaction, epoch, outcome } => {}
+            Record::Decided { transaction, outcome, order } => {}
+            Record::Committed { transaction, participants } => {}
             Record::End { transaction } => {}
-            Record::Over {
-                transaction,
-                participants,
-                outcome,
-            } => {}
-            Record::Effect {
-                transaction,
-                order,
-                redo,
-            } => {}
+            Record::Over { transaction, participants, outcome } => {}
+            Record::Effect { transaction, order, redo } => {}
             Record::Checkpoint { state, open } => {}
         }
     }
@@ -163,12 +110,7 @@ mod front {
         } = it;
     }
     fn refused(it: Refused) {
-        let Refused {
-            strangers,
-            foreign_transactions,
-            reversed_outcomes,
-            by_hand,
-        } = it;
+        let Refused { strangers, foreign_transactions, reversed_outcomes, by_hand } = it;
     }
 }
 

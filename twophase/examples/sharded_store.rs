@@ -86,18 +86,12 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
         ("move", [from, to, _] | [from, to, _, _]) => {
             let amount: u32 = args[2].parse()?;
             let amount = i64::from(amount);
-            let steps = [(from, -amount), (to, amount)].map(|(key, amount)| Step::Add {
-                key: key.clone(),
-                amount,
-            });
+            let steps = [(from, -amount), (to, amount)]
+                .map(|(key, amount)| Step::Add { key: key.clone(), amount });
             let mut steps = Vec::from(steps);
             let mut store = store.await?;
             if let Some(transfer_name) = args.get(3) {
-                steps.extend(
-                    store
-                        .deduplication_steps(transfer_name, args[..3].join(" "))
-                        .await?,
-                );
+                steps.extend(store.deduplication_steps(transfer_name, args[..3].join(" ")).await?);
             }
             store.transact(steps).await
         }
@@ -134,10 +128,8 @@ impl Store {
 
     async fn transact(&mut self, steps: Vec<Step>) -> Result<(), Box<dyn Error>> {
         let shard_count = Options::<Raft, TwoPhase>::default().shards;
-        let mut involved_shards: Vec<u16> = steps
-            .iter()
-            .map(|s| shard_of(s.key(), shard_count).0)
-            .collect();
+        let mut involved_shards: Vec<u16> =
+            steps.iter().map(|s| shard_of(s.key(), shard_count).0).collect();
         involved_shards.sort_unstable();
         involved_shards.dedup();
         match self.call(Operation::Transact { steps }).await? {
@@ -162,14 +154,8 @@ impl Store {
     ) -> Result<[Step; 2], Box<dyn Error>> {
         let key = Bytes::from(format!("moved/{transfer_name}"));
         let steps = [
-            Step::Expect {
-                key: key.clone(),
-                version: None,
-            },
-            Step::Put {
-                key: key.clone(),
-                value: description.into(),
-            },
+            Step::Expect { key: key.clone(), version: None },
+            Step::Put { key: key.clone(), value: description.into() },
         ];
         let items = self.read(&[key]).await?;
         match items.into_iter().find_map(|item| item.value) {
@@ -194,20 +180,13 @@ impl Store {
         if new_item.value.is_some() {
             return Err(format!("{} has a value already", new_key.escape_ascii()).into());
         }
-        let expect_unchanged = |key: &Bytes, item: &Item| Step::Expect {
-            key: key.clone(),
-            version: item.version,
-        };
+        let expect_unchanged =
+            |key: &Bytes, item: &Item| Step::Expect { key: key.clone(), version: item.version };
         self.transact(vec![
             expect_unchanged(old_key, old_item),
             expect_unchanged(new_key, new_item),
-            Step::Delete {
-                key: old_key.clone(),
-            },
-            Step::Put {
-                key: new_key.clone(),
-                value,
-            },
+            Step::Delete { key: old_key.clone() },
+            Step::Put { key: new_key.clone(), value },
         ])
         .await
     }

@@ -33,16 +33,11 @@ impl Algorithm for TwoPhase {
         // Shards and a replicated coordinator set the last two values themselves.
         let implicit_coordinators = [defaults.coordinator, None, Some(HOSTED)];
         let fields = [
-            (
-                "coordinator",
-                !implicit_coordinators.contains(&options.coordinator),
-            ),
+            ("coordinator", !implicit_coordinators.contains(&options.coordinator)),
             ("service", options.service != defaults.service),
         ];
         let ignored_fields = fields.iter().filter(|(_, is_set)| is_nested && *is_set);
-        ignored_fields
-            .map(|(name, _)| String::from(*name))
-            .collect()
+        ignored_fields.map(|(name, _)| String::from(*name)).collect()
     }
 
     fn named_options() -> Vec<consensus_core::options::NamedOption<Options>> {
@@ -139,9 +134,6 @@ impl Algorithm for TwoPhase {
 
 impl CommitAlgorithm for TwoPhase {
     fn coordinated_by_all(options: Options) -> Options {
-        Options {
-            coordinator: None,
-            ..options
-        }
+        Options { coordinator: None, ..options }
     }
 }

@@ -36,10 +36,7 @@ impl Presumption {
     /// the coordinator must remember it until they have.
     #[must_use]
     pub const fn acknowledges(self, outcome: Outcome) -> bool {
-        !matches!(
-            (self, outcome),
-            (Self::Abort, Outcome::Abort) | (Self::Commit, Outcome::Commit)
-        )
+        !matches!((self, outcome), (Self::Abort, Outcome::Abort) | (Self::Commit, Outcome::Commit))
     }
 }
 
@@ -52,10 +49,7 @@ impl Field for Presumption {
             0 => Ok(Self::Abort),
             1 => Ok(Self::Commit),
             2 => Ok(Self::Nothing),
-            kind => Err(DecodeError::UnknownKind {
-                kind: kind as u8,
-                what: "Presumption",
-            }),
+            kind => Err(DecodeError::UnknownKind { kind: kind as u8, what: "Presumption" }),
         }
     }
 }
@@ -157,11 +151,7 @@ impl Options {
     /// # Errors
     /// Fails if the option is unknown or the value is invalid.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
-        let parse_number = || {
-            value
-                .parse()
-                .map_err(|_| format!("`{value}` is not a number"))
-        };
+        let parse_number = || value.parse().map_err(|_| format!("`{value}` is not a number"));
         let extra_options_help = "remembered=N, running=N, vote-rounds=N";
         match (name, value) {
             ("remembered", _) => self.remembered_max = parse_number()?,
@@ -191,10 +181,8 @@ impl Config {
     /// has been started; the operator must correct the configuration.
     pub fn new(node: NodeId, members: Members, options: Options) -> Result<Self, ConfigError> {
         let required_members = [Some(node), options.coordinator];
-        if let Some(non_member) = required_members
-            .into_iter()
-            .flatten()
-            .find(|n| !members.contains(*n))
+        if let Some(non_member) =
+            required_members.into_iter().flatten().find(|n| !members.contains(*n))
         {
             return Err(ConfigError::NotAMember(non_member));
         }
@@ -209,11 +197,7 @@ impl Config {
         if let Some((field, _)) = nonzero_checks.iter().find(|(_, is_positive)| !is_positive) {
             return Err(ConfigError::Zero(field));
         }
-        Ok(Self {
-            node,
-            members,
-            options,
-        })
+        Ok(Self { node, members, options })
     }
 
     /// This node's ID.
@@ -238,9 +222,7 @@ impl Config {
     #[must_use]
     #[doc(alias = "may_coordinate")]
     pub fn coordinates(&self) -> bool {
-        self.options
-            .coordinator
-            .is_none_or(|node| node == self.node)
+        self.options.coordinator.is_none_or(|node| node == self.node)
     }
 
     /// The number of vote rounds that a `Prepare` with `work_bytes` of work counts as.
@@ -255,10 +237,8 @@ impl Config {
 
     /// The retransmission timeout for a `Prepare` with `work_bytes` of work.
     pub(crate) fn prepare_timeout(&self, work_bytes: usize) -> RangeInclusive<Duration> {
-        let base_timeout = self
-            .options
-            .resend
-            .saturating_mul(self.vote_rounds_for_size(work_bytes));
+        let base_timeout =
+            self.options.resend.saturating_mul(self.vote_rounds_for_size(work_bytes));
         backoff(base_timeout.saturating_add(transit_time(work_bytes)), 0)
     }
 

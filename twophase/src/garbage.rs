@@ -85,11 +85,7 @@ impl TwoPhase {
     pub(crate) fn forget_if_obsolete(&mut self, transaction: Transaction) {
         let is_finished = |participation: &ParticipantTransaction| participation.is_finished();
         if self.is_forgotten_by_coordinator(transaction)
-            && self
-                .participant
-                .parts
-                .get(&transaction)
-                .is_some_and(is_finished)
+            && self.participant.parts.get(&transaction).is_some_and(is_finished)
         {
             self.participant.forget(transaction);
         }
@@ -109,13 +105,10 @@ impl TwoPhase {
         if participant.pending_checkpoint.is_some() {
             return false;
         }
-        let applied_commits = participant
-            .redo
-            .iter()
-            .filter(|(_, redo_entry)| redo_entry.is_applied);
-        let covered_commit_orders = applied_commits
-            .map(|(commit_order, _)| *commit_order)
-            .collect();
+        let applied_commits =
+            participant.redo.iter().filter(|(_, redo_entry)| redo_entry.is_applied);
+        let covered_commit_orders =
+            applied_commits.map(|(commit_order, _)| *commit_order).collect();
         participant.pending_checkpoint = Some((state, covered_commit_orders));
         true
     }
@@ -136,14 +129,11 @@ impl TwoPhase {
             {}
             covered_commit_orders.peek() != Some(&commit_order)
         });
-        participant
-            .heuristic_commits
-            .retain(|_, commit_order| redo_log.contains_key(commit_order));
+        participant.heuristic_commits.retain(|_, commit_order| redo_log.contains_key(commit_order));
         let open_commits = self.participant.open_commits();
-        let record = OldestRecord::new(effects.persist_lazily(Record::Checkpoint {
-            state: state.clone(),
-            open: open_commits,
-        }));
+        let record = OldestRecord::new(
+            effects.persist_lazily(Record::Checkpoint { state: state.clone(), open: open_commits }),
+        );
         self.participant.checkpoint = Some((state, record));
     }
 }
@@ -156,9 +146,7 @@ impl Participant {
 
     pub(crate) fn open_commits(&self) -> Vec<Transaction> {
         let redo_entries = self.redo.values();
-        redo_entries
-            .map(|redo_entry| redo_entry.transaction)
-            .collect()
+        redo_entries.map(|redo_entry| redo_entry.transaction).collect()
     }
 }
 
@@ -202,11 +190,7 @@ impl TwoPhase {
                     transaction: *transaction,
                     participants: participants.iter().map(|(node, _)| *node).collect(),
                 },
-                Phase::Decided {
-                    outcome,
-                    unacknowledged,
-                    ..
-                } => Record::Decided {
+                Phase::Decided { outcome, unacknowledged, .. } => Record::Decided {
                     transaction: *transaction,
                     outcome: *outcome,
                     presumption: live_transaction.presumption,
@@ -228,12 +212,7 @@ impl TwoPhase {
         record_budget: &mut usize,
         effects: &mut Effects<Self>,
     ) -> bool {
-        let Participant {
-            parts,
-            in_doubt,
-            redo: redo_log,
-            ..
-        } = &mut self.participant;
+        let Participant { parts, in_doubt, redo: redo_log, .. } = &mut self.participant;
         for transaction in in_doubt.iter().copied() {
             let Some(participation) = parts.get_mut(&transaction) else {
                 continue;
@@ -265,11 +244,7 @@ impl TwoPhase {
                     outcome,
                     // Order 0 means that the resource already holds the commit, so it is not
                     // replayed.
-                    order: if redo_log.contains_key(&order) {
-                        order
-                    } else {
-                        0
-                    },
+                    order: if redo_log.contains_key(&order) { order } else { 0 },
                 });
             }
         }
@@ -305,18 +280,10 @@ impl TwoPhase {
             let transaction = *transaction;
             *record = OldestRecord::new(effects.persist_lazily(Record::Aborted { transaction }));
         }
-        let Participant {
-            parts,
-            redo: redo_log,
-            ..
-        } = &mut self.participant;
+        let Participant { parts, redo: redo_log, .. } = &mut self.participant;
         for (transaction, participation) in parts.iter_mut() {
-            let State::Committed {
-                one_phase: true,
-                order,
-                decision_record,
-                ..
-            } = &mut participation.state
+            let State::Committed { one_phase: true, order, decision_record, .. } =
+                &mut participation.state
             else {
                 continue;
             };
@@ -348,16 +315,13 @@ impl TwoPhase {
         {
             // List every commit that is open now, because the commits after the old checkpoint are
             // rewritten after this record anyway.
-            *record = OldestRecord::new(effects.persist_lazily(Record::Checkpoint {
-                state: state.clone(),
-                open: open_commits,
-            }));
+            *record =
+                OldestRecord::new(effects.persist_lazily(Record::Checkpoint {
+                    state: state.clone(),
+                    open: open_commits,
+                }));
         }
-        let Participant {
-            parts,
-            redo: redo_log,
-            ..
-        } = &mut self.participant;
+        let Participant { parts, redo: redo_log, .. } = &mut self.participant;
         for (commit_order, redo_entry) in redo_log.iter_mut() {
             if !redo_entry.record.is_before(before_lsn) {
                 continue;
@@ -379,17 +343,13 @@ impl TwoPhase {
                 // Without this abort, recovery would conclude from the commit record that the
                 // heuristic decision was right.
                 let abort_record = Record::Aborted { transaction };
-                redo_entry
-                    .record
-                    .depend_on(effects.persist_lazily(abort_record));
+                redo_entry.record.depend_on(effects.persist_lazily(abort_record));
             }
-            redo_entry
-                .record
-                .depend_on(effects.persist_lazily(Record::Committed {
-                    transaction,
-                    order: *commit_order,
-                    redo: Some(redo_entry.redo.clone()),
-                }));
+            redo_entry.record.depend_on(effects.persist_lazily(Record::Committed {
+                transaction,
+                order: *commit_order,
+                redo: Some(redo_entry.redo.clone()),
+            }));
         }
         true
     }

@@ -74,18 +74,12 @@ pub struct TwoPhaseInvariants {
 
 impl TransactionHistory {
     fn outcome(&self) -> Option<Outcome> {
-        let committed_node = self
-            .committed_nodes
-            .difference(&self.heuristic_nodes)
-            .next();
+        let committed_node = self.committed_nodes.difference(&self.heuristic_nodes).next();
         self.decision.or(committed_node.map(|_| Outcome::Commit))
     }
 
     fn disagreement(&self) -> Option<String> {
-        let committed_node = self
-            .committed_nodes
-            .difference(&self.heuristic_nodes)
-            .next();
+        let committed_node = self.committed_nodes.difference(&self.heuristic_nodes).next();
         let aborted_node = self.aborted_nodes.difference(&self.heuristic_nodes).next();
         let contradicting_node = match self.decision {
             Some(Outcome::Commit) => aborted_node,
@@ -140,10 +134,7 @@ impl TransactionHistory {
                 // The coordinator's vote to itself is not observable as a message.
                 || *node == transaction.coordinator && !self.participants_to_acknowledge.contains(node)
         };
-        let participants = self
-            .asked_participants
-            .iter()
-            .chain(&self.participants_to_acknowledge);
+        let participants = self.asked_participants.iter().chain(&self.participants_to_acknowledge);
         let non_voter = participants.copied().find(|node| !has_agreed(node));
         non_voter.or(self.no_voters.keys().next().copied())
     }
@@ -160,10 +151,7 @@ impl TwoPhaseInvariants {
         if condition {
             return Ok(());
         }
-        Err(Violation {
-            property: Self::PROPERTIES[property as usize],
-            detail: detail(),
-        })
+        Err(Violation { property: Self::PROPERTIES[property as usize], detail: detail() })
     }
 
     fn history_of(&mut self, transaction: Transaction) -> &mut TransactionHistory {
@@ -176,28 +164,21 @@ impl TwoPhaseInvariants {
         };
         let disagreement = history.disagreement();
         let nodes_with_both_outcomes = history.committed_nodes.intersection(&history.aborted_nodes);
-        let unstable_node = nodes_with_both_outcomes
-            .copied()
-            .find(|node| !history.heuristic_nodes.contains(node));
+        let unstable_node =
+            nodes_with_both_outcomes.copied().find(|node| !history.heuristic_nodes.contains(node));
         let is_decision_reversed = history.is_decision_reversed;
         let is_commit = history.decision == Some(Outcome::Commit);
         let missing_voter = history.missing_yes_vote(transaction).filter(|_| is_commit);
         let is_ended_commit = history.has_ended && is_commit;
-        let lagging_node = history
-            .participants_to_acknowledge
-            .iter()
-            .copied()
-            .find(|node| {
-                !history.committed_nodes.contains(node) && !history.heuristic_nodes.contains(node)
-            });
-        self.check(
-            Property::Stability,
-            unstable_node.is_none() && !is_decision_reversed,
-            || match unstable_node {
+        let lagging_node = history.participants_to_acknowledge.iter().copied().find(|node| {
+            !history.committed_nodes.contains(node) && !history.heuristic_nodes.contains(node)
+        });
+        self.check(Property::Stability, unstable_node.is_none() && !is_decision_reversed, || {
+            match unstable_node {
                 Some(node) => format!("{transaction}: node {node} both committed and aborted"),
                 None => format!("{transaction}: its coordinator decided it twice"),
-            },
-        )?;
+            }
+        })?;
         self.check(Property::Agreement, disagreement.is_none(), || {
             format!("{transaction}: {}", disagreement.unwrap_or_default())
         })?;
@@ -207,11 +188,9 @@ impl TwoPhaseInvariants {
             })?;
         }
         if is_ended_commit {
-            self.check(
-                Property::AcknowledgedIsDurable,
-                lagging_node.is_none(),
-                || format!("{transaction} was ended before {lagging_node:?} had committed"),
-            )?;
+            self.check(Property::AcknowledgedIsDurable, lagging_node.is_none(), || {
+                format!("{transaction} was ended before {lagging_node:?} had committed")
+            })?;
         }
         Ok(())
     }
@@ -298,14 +277,9 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
             Record::Collecting { participants, .. } => {
                 history.asked_participants.clone_from(participants)
             }
-            Record::Decided {
-                outcome,
-                participants,
-                ..
-            } => {
-                history.is_decision_reversed |= history
-                    .decision
-                    .is_some_and(|earlier_decision| earlier_decision != *outcome);
+            Record::Decided { outcome, participants, .. } => {
+                history.is_decision_reversed |=
+                    history.decision.is_some_and(|earlier_decision| earlier_decision != *outcome);
                 history.decision.get_or_insert(*outcome);
                 if history.participants_to_acknowledge.is_empty() {
                     history.participants_to_acknowledge.clone_from(participants);
@@ -336,11 +310,7 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
 
     fn sent(&mut self, node: NodeId, message: &Message) -> Result<(), Violation> {
         match message {
-            Message::Vote {
-                transaction,
-                vote,
-                boot,
-            } => {
+            Message::Vote { transaction, vote, boot } => {
                 let history = self.history_of(*transaction);
                 if !matches!(vote, Ballot::No(_)) {
                     history.withdraw_older_no_vote(node, *boot);
@@ -368,11 +338,7 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
                     }
                 }
             }
-            Message::Decision {
-                transaction,
-                outcome,
-                ..
-            } => {
+            Message::Decision { transaction, outcome, .. } => {
                 let history = self.history_of(*transaction);
                 let known_outcome = history.outcome();
                 // If every participant has the outcome, the inquiry was stale, and the presumption
@@ -419,11 +385,9 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
             Event::Abort { transaction } => {
                 self.check_resource_outcome(node, *transaction, Outcome::Abort)
             }
-            Event::Ended {
-                transaction,
-                outcome,
-                ..
-            } => self.check_client_outcome(node, *transaction, *outcome),
+            Event::Ended { transaction, outcome, .. } => {
+                self.check_client_outcome(node, *transaction, *outcome)
+            }
             Event::Started { .. }
             | Event::Prepare { .. }
             | Event::Restore { .. }
@@ -459,18 +423,10 @@ mod tests {
     /// without sending a vote.
     fn check_commit_after_no_vote(prepared_boot: Boot) -> Result<(), Violation> {
         let (coordinator, participant) = (NodeId(1), NodeId(2));
-        let transaction = Transaction {
-            coordinator,
-            boot: Boot(1),
-            sequence: 1,
-        };
+        let transaction = Transaction { coordinator, boot: Boot(1), sequence: 1 };
         let presumption = Presumption::Nothing;
         let mut invariants = TwoPhaseInvariants::default();
-        let no_vote = Message::Vote {
-            transaction,
-            vote: Ballot::No(Bytes::new()),
-            boot: Boot(1),
-        };
+        let no_vote = Message::Vote { transaction, vote: Ballot::No(Bytes::new()), boot: Boot(1) };
         invariants.sent(participant, &no_vote)?;
         let prepared_record = Record::Prepared {
             transaction,

@@ -41,10 +41,7 @@ impl Field for Ballot {
             1 => Ok(Self::Yes),
             2 => Ok(Self::ReadOnly),
             3 => Ok(Self::No(Field::take(input)?)),
-            kind => Err(DecodeError::UnknownKind {
-                kind: kind as u8,
-                what: "Ballot",
-            }),
+            kind => Err(DecodeError::UnknownKind { kind: kind as u8, what: "Ballot" }),
         }
     }
 }

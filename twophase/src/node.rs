@@ -121,13 +121,7 @@ impl Protocol for TwoPhase {
 impl TwoPhase {
     fn on_message(&mut self, from: NodeId, message: Message, effects: &mut Effects<Self>) {
         match message {
-            Message::Prepare {
-                transaction,
-                work,
-                participants,
-                presumption,
-                oldest_live,
-            } => {
+            Message::Prepare { transaction, work, participants, presumption, oldest_live } => {
                 if from == transaction.coordinator && from == oldest_live.coordinator {
                     self.forget_before(oldest_live);
                     self.on_prepare(transaction, work, participants, presumption, effects);
@@ -135,17 +129,10 @@ impl TwoPhase {
                     self.counters.refused.foreign_transactions += 1;
                 }
             }
-            Message::Vote {
-                transaction,
-                vote,
-                boot,
-            } => self.on_vote(from, transaction, vote, boot, effects),
-            Message::Decision {
-                transaction,
-                outcome,
-                presumption,
-                oldest_live,
-            } => {
+            Message::Vote { transaction, vote, boot } => {
+                self.on_vote(from, transaction, vote, boot, effects)
+            }
+            Message::Decision { transaction, outcome, presumption, oldest_live } => {
                 if let Some(oldest_live) = oldest_live
                     && from == oldest_live.coordinator
                 {
@@ -165,12 +152,7 @@ impl TwoPhase {
             Message::Acknowledge { transaction } => {
                 self.on_acknowledge(from, transaction, effects);
             }
-            Message::CommitOnePhase {
-                transaction,
-                work,
-                boot,
-                oldest_live,
-            } => {
+            Message::CommitOnePhase { transaction, work, boot, oldest_live } => {
                 if from == transaction.coordinator && from == oldest_live.coordinator {
                     self.forget_before(oldest_live);
                     self.on_commit_one_phase(transaction, work, boot, effects);
@@ -178,16 +160,12 @@ impl TwoPhase {
                     self.counters.refused.foreign_transactions += 1;
                 }
             }
-            Message::Ended {
-                transaction,
-                outcome,
-                reason,
-            } => self.on_one_phase_outcome(from, transaction, outcome, reason, effects),
-            Message::Inquire {
-                transaction,
-                presumption,
-                boot,
-            } => self.on_inquire(from, transaction, presumption, boot, effects),
+            Message::Ended { transaction, outcome, reason } => {
+                self.on_one_phase_outcome(from, transaction, outcome, reason, effects)
+            }
+            Message::Inquire { transaction, presumption, boot } => {
+                self.on_inquire(from, transaction, presumption, boot, effects)
+            }
             Message::Undecided { transaction } => {
                 if transaction.coordinator == self.config.node() {
                     self.on_working(from, transaction);
@@ -221,16 +199,12 @@ impl TwoPhase {
             Request::Inquire { token, transaction } => {
                 self.on_client_inquiry(token, transaction, effects);
             }
-            Request::DecideByHand {
-                transaction,
-                outcome,
-            } => self.on_heuristic_decision(transaction, outcome, effects),
+            Request::DecideByHand { transaction, outcome } => {
+                self.on_heuristic_decision(transaction, outcome, effects)
+            }
             Request::ListInDoubt { token } => {
                 let transactions = self.list_undecided();
-                effects.emit(Event::InDoubt {
-                    token,
-                    transactions,
-                });
+                effects.emit(Event::InDoubt { token, transactions });
             }
             Request::AcknowledgeDamage { transaction } => {
                 if self.participant.acknowledge_damage(transaction) {

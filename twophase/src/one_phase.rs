@@ -31,12 +31,9 @@ impl TwoPhase {
             .get(&transaction)
             .map(|participation| &participation.state)
         {
-            Some(
-                State::Committed {
-                    is_applied: true, ..
-                }
-                | State::ReadOnly,
-            ) => Some((Outcome::Commit, Bytes::new())),
+            Some(State::Committed { is_applied: true, .. } | State::ReadOnly) => {
+                Some((Outcome::Commit, Bytes::new()))
+            }
             Some(State::VotedNo { reason }) => Some((Outcome::Abort, reason.clone())),
             Some(State::Aborted { .. }) => Some((Outcome::Abort, Bytes::new())),
             // The response follows when the resource is done. No other states occur here.
@@ -132,9 +129,7 @@ impl TwoPhase {
                 self.send_one_phase_outcome(transaction, Outcome::Commit, Bytes::new(), effects);
             }
             Vote::No { reason } => {
-                participation.state = State::VotedNo {
-                    reason: reason.clone(),
-                };
+                participation.state = State::VotedNo { reason: reason.clone() };
                 self.send_one_phase_outcome(transaction, Outcome::Abort, reason, effects);
             }
         }
@@ -147,11 +142,7 @@ impl TwoPhase {
         reason: Bytes,
         effects: &mut Effects<Self>,
     ) {
-        let message = Message::Ended {
-            transaction,
-            outcome,
-            reason,
-        };
+        let message = Message::Ended { transaction, outcome, reason };
         self.send_or_queue_local(transaction.coordinator, message, effects);
     }
 }

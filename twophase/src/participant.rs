@@ -79,17 +79,10 @@ impl TwoPhase {
         state: State,
         effects: &mut Effects<Self>,
     ) {
-        let participation = ParticipantTransaction {
-            presumption,
-            participants,
-            state,
-        };
+        let participation = ParticipantTransaction { presumption, participants, state };
         // A second request to the resource could produce another vote.
         let replaced_part = self.participant.parts.insert(transaction, participation);
-        assert!(
-            replaced_part.is_none(),
-            "a participant works on {transaction:?} only once"
-        );
+        assert!(replaced_part.is_none(), "a participant works on {transaction:?} only once");
         // The request to the resource depends on no record and does not bind this node.
         let early_send_reason = Early::Authority(Lsn::ZERO);
         effects.emit_early(Event::Prepare { transaction, work }, early_send_reason);
@@ -98,19 +91,12 @@ impl TwoPhase {
     /// Maximum number of transactions that the participant tracks, in flight and retained.
     fn parts_max(&self) -> u64 {
         let options = self.config.options();
-        options
-            .span_max
-            .max(options.running_max as u64)
-            .saturating_mul(2)
+        options.span_max.max(options.running_max as u64).saturating_mul(2)
     }
 
     fn send_vote(&mut self, transaction: Transaction, vote: Ballot, effects: &mut Effects<Self>) {
         let boot = self.boot;
-        let message = Message::Vote {
-            transaction,
-            vote,
-            boot,
-        };
+        let message = Message::Vote { transaction, vote, boot };
         self.send_or_queue_local(transaction.coordinator, message, effects);
     }
 
@@ -143,9 +129,7 @@ impl TwoPhase {
                 self.send_vote(transaction, Ballot::ReadOnly, effects);
             }
             Vote::No { reason } => {
-                participation.state = State::VotedNo {
-                    reason: reason.clone(),
-                };
+                participation.state = State::VotedNo { reason: reason.clone() };
                 self.send_vote(transaction, Ballot::No(reason), effects);
             }
         }
@@ -178,11 +162,7 @@ impl TwoPhase {
         let coordinator = transaction.coordinator;
         if planted!(self.config, VoteBeforeDisk) && coordinator != self.config.node() {
             let (vote, boot) = (Ballot::Yes, self.boot);
-            let message = Message::Vote {
-                transaction,
-                vote,
-                boot,
-            };
+            let message = Message::Vote { transaction, vote, boot };
             return effects.send_early(coordinator, message, Early::QuorumHolds);
         }
         self.send_vote(transaction, Ballot::Yes, effects);
@@ -277,9 +257,7 @@ impl TwoPhase {
         let participation = ParticipantTransaction {
             presumption,
             participants: Vec::new(),
-            state: State::Aborted {
-                is_applied: !must_ask_resource,
-            },
+            state: State::Aborted { is_applied: !must_ask_resource },
         };
         self.participant.parts.insert(transaction, participation);
         if !must_ask_resource {
@@ -324,10 +302,8 @@ impl TwoPhase {
         let State::Prepared(in_doubt_state) = &mut participation.state else {
             return;
         };
-        let (redo, oldest_record) = (
-            core::mem::take(&mut in_doubt_state.redo),
-            in_doubt_state.record,
-        );
+        let (redo, oldest_record) =
+            (core::mem::take(&mut in_doubt_state.redo), in_doubt_state.record);
         let commit_order = next_commit_order(&mut self.participant.commit_count);
         participation.state = State::Committed {
             order: commit_order,
@@ -337,11 +313,7 @@ impl TwoPhase {
         };
         self.participant.in_doubt.remove(&transaction);
         let must_force = participation.presumption.acknowledges(Outcome::Commit);
-        let record = Record::Committed {
-            transaction,
-            order: commit_order,
-            redo: None,
-        };
+        let record = Record::Committed { transaction, order: commit_order, redo: None };
         match must_force {
             true => effects.persist(record),
             // If the record is lost, this participant inquires again.
@@ -413,20 +385,10 @@ impl TwoPhase {
         let participation = self.participant.parts.get(&transaction);
         let commit_order = match participation.map(|participation| &participation.state) {
             Some(
-                State::Committed {
-                    order: commit_order,
-                    ..
-                }
-                | State::Heuristic {
-                    order: commit_order,
-                    ..
-                },
+                State::Committed { order: commit_order, .. }
+                | State::Heuristic { order: commit_order, .. },
             ) => Some(*commit_order),
-            _ => self
-                .participant
-                .heuristic_commits
-                .get(&transaction)
-                .copied(),
+            _ => self.participant.heuristic_commits.get(&transaction).copied(),
         };
         if let Some(commit_order) = commit_order {
             self.participant.mark_redo_applied(commit_order, durability);
@@ -436,11 +398,7 @@ impl TwoPhase {
         };
         let presumption = participation.presumption;
         match &mut participation.state {
-            State::Committed {
-                is_applied,
-                one_phase: false,
-                ..
-            } => {
+            State::Committed { is_applied, one_phase: false, .. } => {
                 *is_applied = true;
                 self.acknowledge(transaction, Outcome::Commit, presumption, effects);
             }
@@ -497,14 +455,11 @@ impl Participant {
 
     pub(crate) fn was_aborted_heuristically(&self, transaction: Transaction) -> bool {
         let damage = self.damage.get(&transaction);
-        let heuristic_outcome = match self
-            .parts
-            .get(&transaction)
-            .map(|participation| &participation.state)
-        {
-            Some(State::Heuristic { outcome, .. }) => Some(*outcome),
-            _ => damage.map(|(heuristic_outcome, ..)| *heuristic_outcome),
-        };
+        let heuristic_outcome =
+            match self.parts.get(&transaction).map(|participation| &participation.state) {
+                Some(State::Heuristic { outcome, .. }) => Some(*outcome),
+                _ => damage.map(|(heuristic_outcome, ..)| *heuristic_outcome),
+            };
         heuristic_outcome == Some(Outcome::Abort)
             || self.acknowledged_heuristic_aborts.contains(&transaction)
     }

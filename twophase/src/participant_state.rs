@@ -81,12 +81,7 @@ pub(crate) enum State {
     /// Committed, at position `order` among this node's commits. `is_applied` is true once the resource
     /// has applied it. `decision_record` locates the record of a one-phase decision, which is kept while the
     /// coordinator may ask for it.
-    Committed {
-        order: u64,
-        one_phase: bool,
-        is_applied: bool,
-        decision_record: OldestRecord,
-    },
+    Committed { order: u64, one_phase: bool, is_applied: bool, decision_record: OldestRecord },
     /// Aborted, or barred from ever being prepared.
     Aborted { is_applied: bool },
 }
@@ -158,8 +153,7 @@ impl RedoLog {
     }
 
     pub(crate) fn retain(&mut self, mut should_keep: impl FnMut(u64, &RedoEntry) -> bool) {
-        self.entries
-            .retain(|commit_order, entry| should_keep(*commit_order, entry));
+        self.entries.retain(|commit_order, entry| should_keep(*commit_order, entry));
         self.redo_bytes = self.entries.values().map(|entry| entry.redo.len()).sum();
     }
 
@@ -176,10 +170,7 @@ impl RedoLog {
 
 impl ParticipantTransaction {
     pub(crate) fn boot_of(&self, node: NodeId) -> Boot {
-        let entry = self
-            .participants
-            .iter()
-            .find(|(participant, _)| *participant == node);
+        let entry = self.participants.iter().find(|(participant, _)| *participant == node);
         entry.map_or(Boot(0), |(_, boot)| *boot)
     }
 
@@ -191,10 +182,7 @@ impl ParticipantTransaction {
 impl Participant {
     /// Scans all parts for in-doubt transactions.
     fn scan_in_doubt(&self) -> impl Iterator<Item = &Transaction> {
-        let in_doubt = self
-            .parts
-            .iter()
-            .filter(|(_, participation)| participation.is_in_doubt());
+        let in_doubt = self.parts.iter().filter(|(_, participation)| participation.is_in_doubt());
         in_doubt.map(|(transaction, _)| transaction)
     }
 
@@ -225,9 +213,8 @@ impl Participant {
     }
 
     pub(crate) fn in_doubt_since(&self) -> Option<Time> {
-        let prepare_times = self
-            .in_doubt_parts()
-            .filter_map(|participation| match &participation.state {
+        let prepare_times =
+            self.in_doubt_parts().filter_map(|participation| match &participation.state {
                 State::Prepared(in_doubt_state) | State::Heuristic { in_doubt_state, .. } => {
                     Some(*in_doubt_state.since)
                 }
@@ -239,9 +226,8 @@ impl Participant {
     /// Summarizes the in-doubt transactions that hold locks. Excludes read-only transactions and
     /// those with a heuristic decision.
     pub(crate) fn unresolved(&self) -> Unresolved {
-        let prepare_times = self
-            .in_doubt_parts()
-            .filter_map(|participation| match &participation.state {
+        let prepare_times =
+            self.in_doubt_parts().filter_map(|participation| match &participation.state {
                 State::Prepared(in_doubt_state) if !is_read_only(&in_doubt_state.redo) => {
                     Some(*in_doubt_state.since)
                 }

@@ -138,20 +138,14 @@ impl Record {
     /// nothing: after a restore, it may concern a transaction that this disk has never seen.
     pub(crate) fn boot_of(&self, node: NodeId) -> Option<Boot> {
         match self {
-            Self::Prepared { participants, .. } => participants
-                .iter()
-                .find_map(|(id, boot)| (*id == node).then_some(*boot)),
-            Self::Collecting { transaction, .. }
-            | Self::Decided {
-                transaction,
-                outcome: Outcome::Commit,
-                ..
+            Self::Prepared { participants, .. } => {
+                participants.iter().find_map(|(id, boot)| (*id == node).then_some(*boot))
             }
-            | Self::Committed {
-                transaction,
-                redo: Some(_),
-                ..
-            } => (transaction.coordinator == node).then_some(transaction.boot),
+            Self::Collecting { transaction, .. }
+            | Self::Decided { transaction, outcome: Outcome::Commit, .. }
+            | Self::Committed { transaction, redo: Some(_), .. } => {
+                (transaction.coordinator == node).then_some(transaction.boot)
+            }
             _ => None,
         }
     }

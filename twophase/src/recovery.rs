@@ -18,34 +18,23 @@ use consensus_core::{
 impl TwoPhase {
     pub(crate) fn replay(&mut self, lsn: Lsn, record: Record) {
         match record {
-            Record::Collecting {
-                transaction,
-                participants,
-            } => {
+            Record::Collecting { transaction, participants } => {
                 // `Collecting` means abort unless a commit record follows.
                 let (presumption, outcome) = (Presumption::Commit, Outcome::Abort);
                 self.replay_decision(lsn, transaction, presumption, outcome, participants);
             }
-            Record::Decided {
-                transaction,
-                outcome,
-                presumption,
-                participants,
-            } => self.replay_decision(lsn, transaction, presumption, outcome, participants),
+            Record::Decided { transaction, outcome, presumption, participants } => {
+                self.replay_decision(lsn, transaction, presumption, outcome, participants)
+            }
             Record::End { transaction } => {
                 self.coordinator.live.remove(&transaction);
             }
-            Record::Prepared {
-                transaction,
-                presumption,
-                participants,
-                redo,
-            } => self.replay_prepared(lsn, transaction, presumption, participants, redo),
-            Record::Committed {
-                transaction,
-                order,
-                redo,
-            } => self.replay_committed(lsn, transaction, order, redo),
+            Record::Prepared { transaction, presumption, participants, redo } => {
+                self.replay_prepared(lsn, transaction, presumption, participants, redo)
+            }
+            Record::Committed { transaction, order, redo } => {
+                self.replay_committed(lsn, transaction, order, redo)
+            }
             Record::Aborted { transaction } => {
                 let participation = self.participation_or_insert(transaction);
                 let previous_state = core::mem::replace(
@@ -61,16 +50,10 @@ impl TwoPhase {
                 let aborts = &mut self.participant.unilateral_aborts;
                 aborts.insert(transaction, OldestRecord::new(lsn));
             }
-            Record::ByHand {
-                transaction,
-                outcome,
-                order,
-            } => self.replay_heuristic(transaction, outcome, order),
-            Record::Damage {
-                transaction,
-                by_hand: heuristic_outcome,
-                truth: actual_outcome,
-            } => {
+            Record::ByHand { transaction, outcome, order } => {
+                self.replay_heuristic(transaction, outcome, order)
+            }
+            Record::Damage { transaction, by_hand: heuristic_outcome, truth: actual_outcome } => {
                 self.participation_or_insert(transaction).state = match actual_outcome {
                     Outcome::Commit => State::Committed {
                         order: 0,
@@ -90,10 +73,7 @@ impl TwoPhase {
             Record::Seen { transaction } => {
                 self.participant.acknowledge_damage(transaction);
             }
-            Record::Checkpoint {
-                state,
-                open: mut open_commits,
-            } => {
+            Record::Checkpoint { state, open: mut open_commits } => {
                 let participant = &mut self.participant;
                 let redo_log = &mut participant.redo;
                 open_commits.sort_unstable();
@@ -165,11 +145,8 @@ impl TwoPhase {
         if self.participant.parts.contains_key(&transaction) {
             return;
         }
-        let in_doubt_state = InDoubtState {
-            redo,
-            record: OldestRecord::new(lsn),
-            ..InDoubtState::default()
-        };
+        let in_doubt_state =
+            InDoubtState { redo, record: OldestRecord::new(lsn), ..InDoubtState::default() };
         let participation = ParticipantTransaction {
             presumption,
             participants,
@@ -187,11 +164,8 @@ impl TwoPhase {
     ) {
         self.participant.commit_count = self.participant.commit_count.max(order);
         let is_rewritten = redo.is_some();
-        let state = self
-            .participant
-            .parts
-            .get(&transaction)
-            .map(|participation| &participation.state);
+        let state =
+            self.participant.parts.get(&transaction).map(|participation| &participation.state);
         // A preceding abort record is the actual outcome of a heuristic commit.
         let is_contradicted = matches!(state, Some(State::Aborted { .. }));
         if is_contradicted {
@@ -199,10 +173,9 @@ impl TwoPhase {
             self.participant.unconfirmed_aborts.remove(&transaction);
         }
         let (prepared_work, is_one_phase) = match state {
-            Some(State::Prepared(in_doubt_state)) => (
-                Some((in_doubt_state.redo.clone(), in_doubt_state.record)),
-                false,
-            ),
+            Some(State::Prepared(in_doubt_state)) => {
+                (Some((in_doubt_state.redo.clone(), in_doubt_state.record)), false)
+            }
             Some(State::Heuristic { .. }) => (None, false),
             // Without a `Prepared` record in the remaining log, treat it as a one-phase decision.
             _ => (redo.map(|redo| (redo, OldestRecord::new(lsn))), true),
@@ -231,9 +204,7 @@ impl TwoPhase {
             if is_rewritten {
                 // A rewritten record may be the last trace of a heuristic commit. If that commit
                 // was wrong, an abort record precedes it.
-                self.participant
-                    .heuristic_commits
-                    .insert(transaction, order);
+                self.participant.heuristic_commits.insert(transaction, order);
             }
         }
     }
@@ -257,15 +228,9 @@ impl TwoPhase {
                 record: in_doubt_state.record,
             };
             self.participant.redo.insert(order, redo_entry);
-            self.participant
-                .heuristic_commits
-                .insert(transaction, order);
+            self.participant.heuristic_commits.insert(transaction, order);
         }
-        participation.state = State::Heuristic {
-            outcome,
-            order,
-            in_doubt_state,
-        };
+        participation.state = State::Heuristic { outcome, order, in_doubt_state };
     }
 }
 
@@ -311,12 +276,8 @@ impl TwoPhase {
     /// Repeats to the resource the aborts that no coordinator will resend. The resource may not
     /// have applied them, or may hold a heuristic commit instead.
     fn repeat_aborts(&mut self, effects: &mut Effects<Self>) {
-        let Participant {
-            parts,
-            heuristic_commits,
-            unconfirmed_aborts,
-            ..
-        } = &mut self.participant;
+        let Participant { parts, heuristic_commits, unconfirmed_aborts, .. } =
+            &mut self.participant;
         unconfirmed_aborts.retain(|transaction| {
             let Some(participation) = parts.get_mut(transaction) else {
                 return false;
@@ -330,9 +291,7 @@ impl TwoPhase {
                 && !heuristic_commits.contains_key(transaction)
             {
                 *is_applied = false;
-                effects.emit(Event::Abort {
-                    transaction: *transaction,
-                });
+                effects.emit(Event::Abort { transaction: *transaction });
             }
             false
         });
@@ -365,10 +324,7 @@ impl TwoPhase {
         for transaction in live_transactions {
             self.send_decision(transaction, None, effects);
             let resend_timeout = self.config.options().resend;
-            effects.set_timer(
-                Timer::Acknowledgements(transaction),
-                backoff(resend_timeout, 0),
-            );
+            effects.set_timer(Timer::Acknowledgements(transaction), backoff(resend_timeout, 0));
         }
     }
 

@@ -64,10 +64,7 @@ impl<G: LogAlgorithm + 'static> Hosting for ReplicatedCoordinator<G> {
     type Service = CommitService;
 
     fn outer(options: &Options) -> Options {
-        Options {
-            coordinator: Some(HOSTED),
-            ..options.clone()
-        }
+        Options { coordinator: Some(HOSTED), ..options.clone() }
     }
 
     fn service(options: &Options, _: &Members, node: NodeId, _: Boot) -> CommitService {
@@ -103,9 +100,7 @@ impl<G: LogAlgorithm + 'static> Hosting for ReplicatedCoordinator<G> {
     fn moved(coordinator_hint: Option<NodeId>) -> Option<Event> {
         Some(Event::Rejected {
             token: COORDINATOR_MOVED,
-            reason: Reason::NotCoordinator {
-                hint: coordinator_hint,
-            },
+            reason: Reason::NotCoordinator { hint: coordinator_hint },
         })
     }
 }

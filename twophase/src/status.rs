@@ -91,10 +91,8 @@ impl hash::Hash for Counters {
 impl TwoPhase {
     /// The status as text, which stays short even with thousands of in-doubt transactions.
     pub(crate) fn status_summary(&self) -> String {
-        let (in_doubt_count, status) = (
-            self.participant.in_doubt.len(),
-            self.build_status(IN_DOUBT_LISTED_MAX),
-        );
+        let (in_doubt_count, status) =
+            (self.participant.in_doubt.len(), self.build_status(IN_DOUBT_LISTED_MAX));
         match in_doubt_count > IN_DOUBT_LISTED_MAX {
             true => {
                 format!(

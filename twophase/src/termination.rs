@@ -58,14 +58,10 @@ impl TwoPhase {
                 true => 1,
                 false => in_doubt_state.inquiry_rounds.saturating_add(1),
             };
-        let (inquiry_rounds, was_read_only) = (
-            in_doubt_state.inquiry_rounds,
-            is_read_only(&in_doubt_state.redo),
-        );
+        let (inquiry_rounds, was_read_only) =
+            (in_doubt_state.inquiry_rounds, is_read_only(&in_doubt_state.redo));
         if inquiry_rounds > 1 {
-            self.participant
-                .retried_coordinators
-                .insert(transaction.coordinator);
+            self.participant.retried_coordinators.insert(transaction.coordinator);
         }
         if planted!(self.config, InDoubtTimesOut)
             && inquiry_rounds > 1
@@ -77,10 +73,7 @@ impl TwoPhase {
         if inquiry_rounds == BLOCKED_AFTER_ROUNDS && !was_read_only && self.is_prepared(transaction)
         {
             let waiting_for = self.waiting_for(transaction);
-            effects.emit(Event::Blocked {
-                transaction,
-                waiting_for,
-            });
+            effects.emit(Event::Blocked { transaction, waiting_for });
         }
         self.inquire(transaction, inquiry_rounds > 1, effects);
         // A coordinator does not always announce that it is reachable again, and a presumed abort
@@ -94,14 +87,9 @@ impl TwoPhase {
     }
 
     fn oldest_in_doubt(&self, coordinator: NodeId) -> Option<Transaction> {
-        let mut candidates = self
-            .participant
-            .in_doubt
-            .range(transaction_lower_bound(coordinator, Boot(0))..);
-        candidates
-            .next()
-            .copied()
-            .filter(|t| t.coordinator == coordinator)
+        let mut candidates =
+            self.participant.in_doubt.range(transaction_lower_bound(coordinator, Boot(0))..);
+        candidates.next().copied().filter(|t| t.coordinator == coordinator)
     }
 
     /// Whether `transaction` is the probe for a coordinator that has been unresponsive, so that
@@ -136,11 +124,7 @@ impl TwoPhase {
         recipients.retain(|(node, _)| asks_peers && *node != own_id && *node != coordinator);
         recipients.insert(0, (coordinator, participation.boot_of(coordinator)));
         for (node, boot) in recipients {
-            let message = Message::Inquire {
-                transaction,
-                presumption,
-                boot,
-            };
+            let message = Message::Inquire { transaction, presumption, boot };
             self.send_or_queue_local(node, message, effects);
         }
     }
@@ -177,9 +161,8 @@ impl TwoPhase {
             return;
         }
         let in_doubt_transactions = self.participant.in_doubt.iter().copied();
-        let in_doubt_transactions: Vec<Transaction> = in_doubt_transactions
-            .filter(|t| t.coordinator == coordinator)
-            .collect();
+        let in_doubt_transactions: Vec<Transaction> =
+            in_doubt_transactions.filter(|t| t.coordinator == coordinator).collect();
         for transaction in in_doubt_transactions {
             let participation = self.participant.parts.get_mut(&transaction);
             let state = participation.map(|participation| &mut participation.state);
@@ -208,11 +191,8 @@ impl TwoPhase {
             return self.on_participant_inquiry(from, transaction, presumption, effects);
         }
         let undecided_response = Message::Undecided { transaction };
-        let state = self
-            .participant
-            .parts
-            .get(&transaction)
-            .map(|participation| &participation.state);
+        let state =
+            self.participant.parts.get(&transaction).map(|participation| &participation.state);
         let outcome = match state {
             Some(State::Committed { .. }) => Outcome::Commit,
             // The transaction cannot commit without this participant's vote.
@@ -233,12 +213,7 @@ impl TwoPhase {
             | Some(State::ReadOnly | State::Working { .. })
             | None => return self.send_or_queue_local(from, undecided_response, effects),
         };
-        let message = Message::Decision {
-            transaction,
-            outcome,
-            presumption,
-            oldest_live: None,
-        };
+        let message = Message::Decision { transaction, outcome, presumption, oldest_live: None };
         self.send_or_queue_local(from, message, effects);
     }
 
@@ -276,9 +251,7 @@ impl TwoPhase {
         };
         self.participant.parts.insert(transaction, participation);
         let record = OldestRecord::new(effects.persist(Record::Aborted { transaction }));
-        self.participant
-            .unilateral_aborts
-            .insert(transaction, record);
+        self.participant.unilateral_aborts.insert(transaction, record);
         if !is_applied {
             effects.emit(Event::Abort { transaction });
         }
@@ -324,9 +297,7 @@ impl TwoPhase {
     /// The first `limit` in-doubt transactions, each with the nodes that could resolve it.
     pub(crate) fn list_in_doubt(&self, limit: usize) -> Vec<(Transaction, Vec<NodeId>)> {
         let in_doubt = self.participant.in_doubt.iter().take(limit);
-        in_doubt
-            .map(|transaction| (*transaction, self.waiting_for(*transaction)))
-            .collect()
+        in_doubt.map(|transaction| (*transaction, self.waiting_for(*transaction))).collect()
     }
 
     /// The in-doubt transactions without a heuristic decision, which may still hold locks.
@@ -368,16 +339,8 @@ impl TwoPhase {
             }
             Outcome::Commit | Outcome::Abort => 0,
         };
-        participation.state = State::Heuristic {
-            outcome,
-            order: commit_order,
-            in_doubt_state,
-        };
-        effects.persist(Record::ByHand {
-            transaction,
-            outcome,
-            order: commit_order,
-        });
+        participation.state = State::Heuristic { outcome, order: commit_order, in_doubt_state };
+        effects.persist(Record::ByHand { transaction, outcome, order: commit_order });
         match outcome {
             // The resource has nothing to apply for a read-only transaction.
             _ if was_read_only => {}
@@ -390,9 +353,7 @@ impl TwoPhase {
                     record: prepared_record,
                 };
                 self.participant.redo.insert(commit_order, redo_entry);
-                self.participant
-                    .heuristic_commits
-                    .insert(transaction, commit_order);
+                self.participant.heuristic_commits.insert(transaction, commit_order);
                 effects.emit(Event::Commit { transaction, redo });
             }
             Outcome::Abort => effects.emit(Event::Abort { transaction }),
@@ -410,11 +371,8 @@ impl TwoPhase {
         let Some(participation) = self.participant.parts.get_mut(&transaction) else {
             return;
         };
-        let State::Heuristic {
-            outcome: heuristic_outcome,
-            order: commit_order,
-            ..
-        } = participation.state
+        let State::Heuristic { outcome: heuristic_outcome, order: commit_order, .. } =
+            participation.state
         else {
             return;
         };
@@ -435,11 +393,9 @@ impl TwoPhase {
         }
         if heuristic_outcome == actual_outcome {
             let record = match actual_outcome {
-                Outcome::Commit => Record::Committed {
-                    transaction,
-                    order: commit_order,
-                    redo: None,
-                },
+                Outcome::Commit => {
+                    Record::Committed { transaction, order: commit_order, redo: None }
+                }
                 Outcome::Abort => Record::Aborted { transaction },
             };
             effects.persist(record);
@@ -474,10 +430,8 @@ impl TwoPhase {
             let redo_entries = self.participant.redo.values();
             let mut matching_entries =
                 redo_entries.filter(|redo_entry| redo_entry.transaction == transaction);
-            match (
-                participation.map(|participation| &participation.state),
-                matching_entries.next(),
-            ) {
+            match (participation.map(|participation| &participation.state), matching_entries.next())
+            {
                 (_, Some(redo_entry)) => {
                     let redo = redo_entry.redo.clone();
                     effects.emit(Event::Commit { transaction, redo });

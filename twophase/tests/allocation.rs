@@ -18,14 +18,12 @@ const NODE_COUNT: u16 = 3;
 /// Resources vote yes, and keep commits in storage of their own.
 fn resource_response(event: Event) -> Option<Request> {
     match event {
-        Event::Prepare { transaction, work } => Some(Request::Vote {
-            transaction,
-            vote: Vote::Yes { redo: work },
-        }),
-        Event::Commit { transaction, .. } => Some(Request::Done {
-            transaction,
-            kept: Kept::Resource,
-        }),
+        Event::Prepare { transaction, work } => {
+            Some(Request::Vote { transaction, vote: Vote::Yes { redo: work } })
+        }
+        Event::Commit { transaction, .. } => {
+            Some(Request::Done { transaction, kept: Kept::Resource })
+        }
         _ => None,
     }
 }
@@ -43,10 +41,7 @@ fn run_until_idle(nodes: &mut Bare<TwoPhase>) -> u64 {
 fn run_transactions(nodes: &mut Bare<TwoPhase>, transaction_count: u64, work: &Bytes) {
     for token in 0..transaction_count {
         let work = (1..=NODE_COUNT).map(|node| (NodeId(node), work.clone()));
-        let request = Request::Begin {
-            token: Token(token),
-            work: work.collect(),
-        };
+        let request = Request::Begin { token: Token(token), work: work.collect() };
         nodes.input(NodeId(1), Input::Request(request));
         assert_eq!(run_until_idle(nodes), 1);
     }
@@ -61,16 +56,8 @@ fn measure_allocations(nodes: &mut Bare<TwoPhase>, transaction_count: u64, work:
 /// A single test, because the allocation counter is process-wide.
 #[test]
 fn a_transaction_costs_as_much_as_the_previous_one_and_leaks_nothing() {
-    for presumption in [
-        Presumption::Abort,
-        Presumption::Commit,
-        Presumption::Nothing,
-    ] {
-        let options = Options {
-            presumption,
-            remembered_max: 16,
-            ..Options::default()
-        };
+    for presumption in [Presumption::Abort, Presumption::Commit, Presumption::Nothing] {
+        let options = Options { presumption, remembered_max: 16, ..Options::default() };
         let mut nodes = Bare::new(NODE_COUNT, &options);
         let (small_work, large_work) = (Bytes::from(vec![1; 16]), Bytes::from(vec![1; 1 << 16]));
         // The first clone of a `Bytes` allocates its reference count.
@@ -85,14 +72,8 @@ fn a_transaction_costs_as_much_as_the_previous_one_and_leaks_nothing() {
             steady_stats.allocations / 100,
             steady_stats.bytes_allocated / 100
         );
-        assert_eq!(
-            early_stats.allocations, steady_stats.allocations,
-            "{presumption:?}"
-        );
-        assert_eq!(
-            steady_stats.bytes_allocated, steady_stats.bytes_deallocated,
-            "{presumption:?}"
-        );
+        assert_eq!(early_stats.allocations, steady_stats.allocations, "{presumption:?}");
+        assert_eq!(steady_stats.bytes_allocated, steady_stats.bytes_deallocated, "{presumption:?}");
         // The work is shared from the request to the resource, never copied.
         let large_work_stats = measure_allocations(&mut nodes, 100, &large_work);
         assert_eq!(

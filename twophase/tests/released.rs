@@ -9,10 +9,7 @@ use twophase::{Options, Presumption};
 
 #[test]
 fn options_are_chosen_by_name() {
-    let mut options = Options {
-        presumption: Presumption::Commit,
-        ..Options::default()
-    };
+    let mut options = Options { presumption: Presumption::Commit, ..Options::default() };
     options.set("vote-rounds", "3").expect("it is an option");
     assert_eq!(options.vote_rounds, 3);
 }
@@ -20,10 +17,7 @@ fn options_are_chosen_by_name() {
 #[cfg(feature = "faults")]
 #[test]
 fn a_planted_bug_goes_by_its_old_name() {
-    let options = Options {
-        fault: Some(twophase::Fault::VoteBeforeDisk),
-        ..Options::default()
-    };
+    let options = Options { fault: Some(twophase::Fault::VoteBeforeDisk), ..Options::default() };
     assert!(twophase::Fault::ALL.contains(&options.fault.expect("set above")));
 }
 
@@ -91,41 +85,13 @@ mod front {
     }
     fn message(it: Message) {
         match it {
-            Message::Prepare {
-                transaction,
-                work,
-                participants,
-                presumption,
-                oldest_live,
-            } => {}
-            Message::Vote {
-                transaction,
-                vote,
-                boot,
-            } => {}
-            Message::Decision {
-                transaction,
-                outcome,
-                presumption,
-                oldest_live,
-            } => {}
+            Message::Prepare { transaction, work, participants, presumption, oldest_live } => {}
+            Message::Vote { transaction, vote, boot } => {}
+            Message::Decision { transaction, outcome, presumption, oldest_live } => {}
             Message::Acknowledge { transaction } => {}
-            Message::CommitOnePhase {
-                transaction,
-                work,
-                boot,
-                oldest_live,
-            } => {}
-            Message::Ended {
-                transaction,
-                outcome,
-                reason,
-            } => {}
-            Message::Inquire {
-                transaction,
-                presumption,
-                boot,
-            } => {}
+            Message::CommitOnePhase { transaction, work, boot, oldest_live } => {}
+            Message::Ended { transaction, outcome, reason } => {}
+            Message::Inquire { transaction, presumption, boot } => {}
             Message::Undecided { transaction } => {}
             Message::Greet {} => {}
             Message::Hello { boot } => {}
@@ -140,39 +106,14 @@ mod front {
     }
     fn record(it: Record) {
         match it {
-            Record::Collecting {
-                transaction,
-                participants,
-            } => {}
-            Record::Decided {
-                transaction,
-                outcome,
-                presumption,
-                participants,
-            } => {}
+            Record::Collecting { transaction, participants } => {}
+            Record::Decided { transaction, outcome, presumption, participants } => {}
             Record::End { transaction } => {}
-            Record::Prepared {
-                transaction,
-                presumption,
-                participants,
-                redo,
-            } => {}
-            Record::Committed {
-                transaction,
-                order,
-                redo,
-            } => {}
+            Record::Prepared { transaction, presumption, participants, redo } => {}
+            Record::Committed { transaction, order, redo } => {}
             Record::Aborted { transaction } => {}
-            Record::ByHand {
-                transaction,
-                outcome,
-                order,
-            } => {}
-            Record::Damage {
-                transaction,
-                by_hand,
-                truth,
-            } => {}
+            Record::ByHand { transaction, outcome, order } => {}
+            Record::Damage { transaction, by_hand, truth } => {}
             Record::Seen { transaction } => {}
             Record::Checkpoint { state, open } => {}
         }
@@ -193,11 +134,7 @@ mod front {
         } = it;
     }
     fn refused(it: Refused) {
-        let Refused {
-            strangers,
-            foreign_transactions,
-            reversed_outcomes,
-        } = it;
+        let Refused { strangers, foreign_transactions, reversed_outcomes } = it;
     }
 }
 
@@ -224,14 +161,8 @@ mod front_faults {
 mod postgres {
     use twophase::postgres::*;
     fn settings(it: Settings) {
-        let Settings {
-            database,
-            cluster,
-            connections,
-            lock_timeout,
-            statement_timeout,
-            sweep,
-        } = it;
+        let Settings { database, cluster, connections, lock_timeout, statement_timeout, sweep } =
+            it;
     }
     fn prepared(it: Prepared) {
         let Prepared { transaction, age } = it;

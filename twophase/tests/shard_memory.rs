@@ -83,15 +83,9 @@ impl Machine {
             self.inputs.push(Input::Receive { from, message });
         }
         let expired_timers = self.timers.iter().filter(|(_, due_at)| **due_at <= now);
-        self.inputs
-            .extend(expired_timers.map(|(timer, _)| Input::Timer(*timer)));
+        self.inputs.extend(expired_timers.map(|(timer, _)| Input::Timer(*timer)));
         self.timers.retain(|_, due_at| *due_at > now);
-        self.stepper.step(
-            &mut self.protocol,
-            now,
-            self.inputs.drain(..),
-            &mut self.output,
-        );
+        self.stepper.step(&mut self.protocol, now, self.inputs.drain(..), &mut self.output);
         for (timer, delay) in self.stepper.take_timers() {
             match delay {
                 // Each machine wins the election of one shard.
@@ -129,16 +123,12 @@ impl Machine {
             };
             self.service.call(now, call, &mut outbox);
         }
-        self.inputs
-            .extend(outbox.requests.drain(..).map(Input::Request));
+        self.inputs.extend(outbox.requests.drain(..).map(Input::Request));
         for (_, answer) in outbox.answers.drain(..) {
             let Answer::Done(body) = answer else {
                 panic!("a write has failed: {answer:?}");
             };
-            assert!(matches!(
-                Outcome::decode(body),
-                Ok(Outcome::Committed { .. })
-            ));
+            assert!(matches!(Outcome::decode(body), Ok(Outcome::Committed { .. })));
             self.commit_count += 1;
         }
     }

@@ -137,9 +137,7 @@ fn format_record<R: Registry>(name: &str, bytes: Bytes) -> anyhow::Result<String
     impl Visitor for RecordFormatter {
         fn visit<A: Runnable, L: Load<A>>(&mut self) {
             let record = A::Record::decode(self.0.clone());
-            self.1 = record
-                .map(|record| format!("{record:?}"))
-                .map_err(Into::into);
+            self.1 = record.map(|record| format!("{record:?}")).map_err(Into::into);
         }
     }
     let mut formatter = RecordFormatter(bytes, Ok(String::new()));
@@ -186,10 +184,8 @@ pub(crate) fn filter_supported(
     (list, chosen_algorithms): (&str, &[&'static str]),
     is_supported: impl Fn(&str) -> bool,
 ) -> anyhow::Result<Vec<&'static str>> {
-    let (supported, unsupported): (Vec<_>, Vec<_>) = chosen_algorithms
-        .iter()
-        .copied()
-        .partition(|name| is_supported(name));
+    let (supported, unsupported): (Vec<_>, Vec<_>) =
+        chosen_algorithms.iter().copied().partition(|name| is_supported(name));
     let is_all = list.trim().eq_ignore_ascii_case("all");
     if supported.is_empty() || !(unsupported.is_empty() || is_all) {
         let unsupported_names = unsupported.join(", ");
@@ -217,9 +213,7 @@ pub(crate) fn filter_supporting_groups(
 ) -> anyhow::Result<Vec<&'static str>> {
     let rule =
         format!("--groups {group_count} is for replicated logs, such as raft and multipaxos");
-    filter_supported(&rule, chosen_algorithms, |name| {
-        contract(name) == Contract::ReplicatedLog
-    })
+    filter_supported(&rule, chosen_algorithms, |name| contract(name) == Contract::ReplicatedLog)
 }
 
 #[cfg(test)]
@@ -248,13 +242,9 @@ mod tests {
         ] {
             assert_eq!(parse_list(word, &names).expect(word)[0], name);
         }
-        let error = parse_list("rfat", &names)
-            .expect_err("no such name")
-            .to_string();
+        let error = parse_list("rfat", &names).expect_err("no such name").to_string();
         assert!(error.ends_with("did you mean raft?"), "{error}");
-        let error = parse_list("zab", &names)
-            .expect_err("no such name")
-            .to_string();
+        let error = parse_list("zab", &names).expect_err("no such name").to_string();
         assert!(!error.contains("did you mean"), "{error}");
     }
 

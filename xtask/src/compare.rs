@@ -75,16 +75,12 @@ fn warn_about_differences(first_report: &Report, second_report: &Report) {
             "warning: the commands differ in {flags}:\n  {first_command}\n  {second_command}"
         );
     }
-    let environment_differences = first_report
-        .environment
-        .differences(&second_report.environment);
+    let environment_differences = first_report.environment.differences(&second_report.environment);
     if !environment_differences.is_empty() {
         let difference_list = environment_differences.join(", ");
         crate::output::eshowln!("warning: the environments differ: {difference_list}");
     }
-    let unknown_fields = first_report
-        .environment
-        .unknown_to_both(&second_report.environment);
+    let unknown_fields = first_report.environment.unknown_to_both(&second_report.environment);
     if !unknown_fields.is_empty() {
         let field_list = unknown_fields.join(", ");
         crate::output::eshowln!(
@@ -100,9 +96,7 @@ const IGNORED_FLAGS: [&str; 4] = ["--out", "--seed", "--json", "--history"];
 fn different_flags<'a>(first: &'a str, second: &'a str) -> BTreeSet<&'a str> {
     let (first, second) = (flags_of(first), flags_of(second));
     let differing_flags = first.symmetric_difference(&second).map(|(flag, _)| *flag);
-    differing_flags
-        .filter(|flag| !IGNORED_FLAGS.contains(flag))
-        .collect()
+    differing_flags.filter(|flag| !IGNORED_FLAGS.contains(flag)).collect()
 }
 
 /// A summary of a report's content.
@@ -110,10 +104,7 @@ fn summarize_runs(report: &Report) -> String {
     let describe = |run: &Run| {
         let invalid_suffix = if run.verdict.valid { "" } else { ", invalid" };
         let (name, node_count, payload) = (run.title(), run.nodes, run.payload);
-        format!(
-            "{name} ({node_count} nodes, {} clients, {payload} B{invalid_suffix})",
-            run.clients
-        )
+        format!("{name} ({node_count} nodes, {} clients, {payload} B{invalid_suffix})", run.clients)
     };
     let run_descriptions: BTreeSet<String> = report.runs.iter().map(describe).collect();
     match run_descriptions.is_empty() {

@@ -41,12 +41,7 @@ pub(crate) enum InitialView {
     /// The first story.
     Usual,
     /// A scenario, on each of its algorithms.
-    Scenario {
-        name: String,
-        title: String,
-        algorithms: Vec<String>,
-        text: String,
-    },
+    Scenario { name: String, title: String, algorithms: Vec<String>, text: String },
     /// A seed of the simulator, with the settings of its run.
     Seed {
         algorithm: String,
@@ -68,9 +63,7 @@ pub(crate) fn write(file: &Path, initial_view: &InitialView) -> anyhow::Result<(
     let page = render_page(&root_dir(), initial_view)?;
     let write_error_message = || format!("cannot write {}", file.display());
     if let Some(directory) = file.parent() {
-        fs::create_dir_all(directory)
-            .with_context(write_error_message)
-            .map_err(refused)?;
+        fs::create_dir_all(directory).with_context(write_error_message).map_err(refused)?;
     }
     bench::report::write(file, &page).map_err(refused)?;
     let absolute_path = fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
@@ -88,13 +81,9 @@ fn render_page(root: &Path, initial_view: &InitialView) -> anyhow::Result<String
     let read_part = |name: &str| {
         let file = directory.join(name);
         let text = fs::read_to_string(&file);
-        text.with_context(|| format!("cannot read {}", file.display()))
-            .map_err(refused)
+        text.with_context(|| format!("cannot read {}", file.display())).map_err(refused)
     };
-    let scripts: Vec<String> = SCRIPTS
-        .into_iter()
-        .map(read_part)
-        .collect::<Result<_, _>>()?;
+    let scripts: Vec<String> = SCRIPTS.into_iter().map(read_part).collect::<Result<_, _>>()?;
     let scenarios = crate::scenario::stories(root)?;
     let program = fs::read(build_wasm(root)?).map_err(refused)?;
     let parts = [
@@ -158,10 +147,7 @@ fn build_wasm(root: &Path) -> anyhow::Result<PathBuf> {
     // The user's flags, such as `-C target-cpu=native`, are for this machine. An empty value of this
     // variable overrides all other sources of flags.
     cargo.env("CARGO_ENCODED_RUSTFLAGS", "");
-    let status = cargo
-        .status()
-        .context("cannot start cargo")
-        .map_err(refused)?;
+    let status = cargo.status().context("cannot start cargo").map_err(refused)?;
     if !status.success() {
         return Err(refusal(
             "the algorithms cannot be compiled for the browser; see cargo's errors above",
@@ -173,9 +159,8 @@ fn build_wasm(root: &Path) -> anyhow::Result<PathBuf> {
 /// Whether the toolchain has the standard library for WebAssembly.
 fn has_wasm_target() -> bool {
     let rustc = env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
-    let result = Command::new(rustc)
-        .args(["--print", "target-libdir", "--target", WASM_TARGET])
-        .output();
+    let result =
+        Command::new(rustc).args(["--print", "target-libdir", "--target", WASM_TARGET]).output();
     result.is_ok_and(|output| {
         let directory = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         output.status.success() && Path::new(&directory).is_dir()
@@ -196,15 +181,10 @@ mod tests {
             text: String::new(),
         };
         let initial_view_json = embeddable_json(&initial_view).expect("it is plain");
-        let parts = [
-            ("/*style*/", "/*start*/".to_owned()),
-            ("/*start*/", initial_view_json.clone()),
-        ];
+        let parts =
+            [("/*style*/", "/*start*/".to_owned()), ("/*start*/", initial_view_json.clone())];
         let page = assemble(template, &parts);
         assert_eq!(page.matches("</script>").count(), 1);
-        assert!(
-            page.starts_with("<style>/*start*/</style><script>{"),
-            "{page}"
-        );
+        assert!(page.starts_with("<style>/*start*/</style><script>{"), "{page}");
     }
 }

@@ -25,10 +25,7 @@ pub(crate) struct Usage {
 pub(crate) async fn usage(pid: u32) -> io::Result<Usage> {
     if !cfg!(target_os = "linux") {
         let pid = pid.to_string();
-        let output = Command::new("ps")
-            .args(["-o", "time=", "-p", &pid])
-            .output()
-            .await?;
+        let output = Command::new("ps").args(["-o", "time=", "-p", &pid]).output().await?;
         return parse_ps(&String::from_utf8_lossy(&output.stdout));
     }
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
@@ -52,10 +49,7 @@ pub(crate) fn thread_cpu_times(pid: u32) -> io::Result<SortedMap<OsString, Durat
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             schedstat => schedstat?,
         };
-        let run_time_ns = schedstat
-            .split_whitespace()
-            .next()
-            .ok_or_else(malformed_error)?;
+        let run_time_ns = schedstat.split_whitespace().next().ok_or_else(malformed_error)?;
         let run_time_ns = run_time_ns.parse().map_err(|_| malformed_error())?;
         cpu_times.insert(thread.file_name(), Duration::from_nanos(run_time_ns));
     }
@@ -86,10 +80,8 @@ pub(crate) fn parse_proc(stat: &str, status: &str) -> io::Result<Usage> {
 /// For any other format. The whole seconds of other systems are too coarse for a short run.
 pub(crate) fn parse_ps(time_text: &str) -> io::Result<Usage> {
     let cpu_time = || {
-        let (minutes, seconds) = time_text
-            .trim()
-            .split_once(':')
-            .filter(|(_, s)| s.contains('.'))?;
+        let (minutes, seconds) =
+            time_text.trim().split_once(':').filter(|(_, s)| s.contains('.'))?;
         let minutes = quantity::duration(&format!("{minutes}min")).ok()?;
         Some(minutes + quantity::duration(&format!("{seconds}s")).ok()?)
     };
@@ -103,9 +95,7 @@ pub(crate) fn parse_ps(time_text: &str) -> io::Result<Usage> {
 /// clients. Child processes inherit the limit.
 pub(crate) fn raise_open_files_limit() {
     let mut limit = getrlimit(Resource::Nofile);
-    let target_limit = limit
-        .maximum
-        .map_or(OPEN_FILES_MAX, |hard| hard.min(OPEN_FILES_MAX));
+    let target_limit = limit.maximum.map_or(OPEN_FILES_MAX, |hard| hard.min(OPEN_FILES_MAX));
     if limit.current.is_some_and(|soft| soft < target_limit) {
         limit.current = Some(target_limit);
         // Most runs fit into the old limit, and the others report the error when they reach it.
@@ -129,9 +119,7 @@ fn cpu_ticks(stat: &str) -> Option<u64> {
 }
 
 fn resident_bytes_max(status: &str) -> Option<u64> {
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmHWM:"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
     let kilobytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
     Some(kilobytes * 1024)
 }
@@ -160,10 +148,7 @@ mod tests {
     fn ps_gives_the_cpu_time_in_hundredths_or_not_at_all() {
         for (time, millis) in [("  0:01.25\n", 1_250), ("123:45.67", 7_425_670)] {
             let usage = parse_ps(time).expect(time);
-            assert_eq!(
-                (usage.cpu_time.as_millis(), usage.rss_bytes_max),
-                (millis, None)
-            );
+            assert_eq!((usage.cpu_time.as_millis(), usage.rss_bytes_max), (millis, None));
         }
         for unsupported_time in ["", "00:00:01", "0:01", "1-02:03:04"] {
             assert!(parse_ps(unsupported_time).is_err(), "{unsupported_time}");
@@ -173,9 +158,7 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn this_process_uses_memory() {
-        let usage = usage(std::process::id())
-            .await
-            .expect("this process exists");
+        let usage = usage(std::process::id()).await.expect("this process exists");
         assert!(usage.rss_bytes_max > Some(0));
         let thread_times = thread_cpu_times(std::process::id()).expect("this process exists");
         assert!(thread_times.values().sum::<Duration>() > Duration::ZERO);

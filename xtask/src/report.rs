@@ -22,11 +22,7 @@ pub(crate) fn run<R: Registry>(flags: &ReportFlags) -> anyhow::Result<u8> {
         return Ok(DONE);
     }
     if let Some(destination) = &flags.merged_directory {
-        let report = join(
-            &flags.directories,
-            destination,
-            flags.allows_mixed_conditions,
-        )?;
+        let report = join(&flags.directories, destination, flags.allows_mixed_conditions)?;
         return print_report(&report, destination, flags.svg);
     }
     let [directory] = &flags.directories[..] else {
@@ -65,9 +61,7 @@ fn print_report(report: &Report, directory: &Path, writes_charts: bool) -> anyho
 
 /// Joins reports in a new one.
 fn join(sources: &[PathBuf], destination: &Path, allows_mixed: bool) -> anyhow::Result<Report> {
-    if let Some(source) = sources
-        .iter()
-        .find(|source| is_report_of_directory(source, destination))
+    if let Some(source) = sources.iter().find(|source| is_report_of_directory(source, destination))
     {
         return Err(refusal(format!(
             "--into {}: the new report would replace {}, which is joined",
@@ -79,16 +73,14 @@ fn join(sources: &[PathBuf], destination: &Path, allows_mixed: bool) -> anyhow::
     let mut joined_report = Report::read(first_source).map_err(refused)?;
     for (report_number, source) in (2..).zip(other_sources) {
         let report = Report::read(source).map_err(refused)?;
-        joined_report
-            .join(report, report_number, allows_mixed)
-            .map_err(|error| {
-                let remedy = match error {
-                    JoinError::Conditions(_) => "; `--mixed` joins them anyway",
-                    _ => "",
-                };
-                let (first_source, source) = (first_source.display(), source.display());
-                refusal(format!("{first_source} and {source}: {error}{remedy}"))
-            })?;
+        joined_report.join(report, report_number, allows_mixed).map_err(|error| {
+            let remedy = match error {
+                JoinError::Conditions(_) => "; `--mixed` joins them anyway",
+                _ => "",
+            };
+            let (first_source, source) = (first_source.display(), source.display());
+            refusal(format!("{first_source} and {source}: {error}{remedy}"))
+        })?;
     }
     joined_report.write(destination).map_err(refused)?;
     Ok(joined_report)

@@ -91,11 +91,7 @@ struct Scenario {
 impl Scenario {
     fn new(file: &Path, player: Player, script: &str) -> Self {
         Self {
-            name: file
-                .file_stem()
-                .unwrap_or_default()
-                .to_string_lossy()
-                .into(),
+            name: file.file_stem().unwrap_or_default().to_string_lossy().into(),
             file: file.to_owned(),
             player,
             script: script.to_owned(),
@@ -132,19 +128,13 @@ impl Scenario {
             [] => Ok((self.player.play)(&self.script)),
             [first_error, other_errors @ ..] => {
                 let (file, line) = (self.file.display(), first_error.line);
-                let mut message = format!(
-                    "{file}:{line}: `{}`: {}",
-                    first_error.text, first_error.reason
-                );
+                let mut message =
+                    format!("{file}:{line}: `{}`: {}", first_error.text, first_error.reason);
                 if !other_errors.is_empty() {
-                    let line_numbers: Vec<_> = other_errors
-                        .iter()
-                        .map(|error| error.line.to_string())
-                        .collect();
-                    message.push_str(&format!(
-                        "; nor can line {} be read",
-                        line_numbers.join(", ")
-                    ));
+                    let line_numbers: Vec<_> =
+                        other_errors.iter().map(|error| error.line.to_string()).collect();
+                    message
+                        .push_str(&format!("; nor can line {} be read", line_numbers.join(", ")));
                 }
                 Err(refusal(message))
             }
@@ -177,9 +167,7 @@ pub(crate) fn run(flags: &ScenarioFlags) -> anyhow::Result<u8> {
         Some(scenarios) => scenarios.iter().collect(),
         None => select_scenarios(&all_scenarios, &flags.name)?,
     };
-    let has_several_files = selected_scenarios
-        .windows(2)
-        .any(|pair| pair[0].file != pair[1].file);
+    let has_several_files = selected_scenarios.windows(2).any(|pair| pair[0].file != pair[1].file);
     if flags.svg.is_some() && has_several_files {
         return Err(refusal("--svg draws one scenario; name it"));
     }
@@ -238,10 +226,7 @@ fn initial_view_of(selected_scenarios: &[&Scenario]) -> anyhow::Result<InitialVi
             Ok(InitialView::Scenario {
                 name: first.name.clone(),
                 title: first.title().to_owned(),
-                algorithms: selected_scenarios
-                    .iter()
-                    .map(|s| s.player.name.to_owned())
-                    .collect(),
+                algorithms: selected_scenarios.iter().map(|s| s.player.name.to_owned()).collect(),
                 text: first.script.clone(),
             })
         }
@@ -255,11 +240,8 @@ fn print_transcript(scenario: &Scenario, transcript: &Transcript, flags: &Scenar
         crate::output::showln!("ok     {:44} {}", scenario.name, scenario.title());
         return;
     }
-    let annotated_transcript = annotate::annotate(
-        &scenario.script,
-        scenario.player.name,
-        &transcript.to_string(),
-    );
+    let annotated_transcript =
+        annotate::annotate(&scenario.script, scenario.player.name, &transcript.to_string());
     crate::output::showln!("{annotated_transcript}");
 }
 
@@ -272,9 +254,7 @@ fn load_if_path(all_scenarios: &[Scenario], name: &str) -> anyhow::Result<Option
         return Ok(None);
     }
     let scenarios = load_scenarios(path)?;
-    let lines = scenarios
-        .iter()
-        .flat_map(|candidate| candidate.script.lines());
+    let lines = scenarios.iter().flat_map(|candidate| candidate.script.lines());
     let mut lines = lines.map(str::trim);
     if lines.all(|line| line.is_empty() || line.starts_with('#')) {
         return Err(refusal(format!(
@@ -290,10 +270,7 @@ fn load_scenarios(file: &Path) -> anyhow::Result<Vec<Scenario>> {
     let algorithm_names = PLAYERS.iter().map(|player| player.name).collect::<Vec<_>>();
     let script = names::resolve_script(file, scenario::script(&text), &algorithm_names)?;
     let scenario_on = |player: Player| Scenario::new(file, player, &script);
-    Ok(players_for_file(file, &script)
-        .into_iter()
-        .map(scenario_on)
-        .collect())
+    Ok(players_for_file(file, &script).into_iter().map(scenario_on).collect())
 }
 
 /// The algorithms that run a file: those it names, else that of its crate, else those that can
@@ -302,16 +279,9 @@ fn players_for_file(path: &Path, script: &str) -> Vec<Player> {
     let declared_players = script.lines().find_map(|line| {
         let listed_algorithms = line.strip_prefix("algorithm ")?.split('#').next()?;
         let find_player = |name| PLAYERS.iter().find(|player| player.name == name).copied();
-        Some(
-            listed_algorithms
-                .split(' ')
-                .filter_map(find_player)
-                .collect(),
-        )
+        Some(listed_algorithms.split(' ').filter_map(find_player).collect())
     });
-    let testdata_dir = path
-        .parent()
-        .filter(|directory| directory.ends_with("testdata"));
+    let testdata_dir = path.parent().filter(|directory| directory.ends_with("testdata"));
     let crate_players = testdata_dir.and_then(|directory| {
         let name = directory.parent()?.file_name()?;
         let player = PLAYERS.iter().find(|player| name == player.name)?;
@@ -322,9 +292,7 @@ fn players_for_file(path: &Path, script: &str) -> Vec<Player> {
     }
     let error_count = |player: &Player| (player.parse_errors)(script).len();
     let fewest_errors = PLAYERS.iter().map(error_count).min();
-    let best_players = PLAYERS
-        .iter()
-        .filter(|player| Some(error_count(player)) == fewest_errors);
+    let best_players = PLAYERS.iter().filter(|player| Some(error_count(player)) == fewest_errors);
     best_players.copied().collect()
 }
 
@@ -343,14 +311,10 @@ fn select_scenarios<'a>(
     if name == "all" {
         return Ok(all_scenarios.iter().collect());
     }
-    let exact_matches: Vec<_> = all_scenarios
-        .iter()
-        .filter(|scenario| scenario.name == name)
-        .collect();
-    let prefix_matches: Vec<_> = all_scenarios
-        .iter()
-        .filter(|scenario| scenario.name.starts_with(name))
-        .collect();
+    let exact_matches: Vec<_> =
+        all_scenarios.iter().filter(|scenario| scenario.name == name).collect();
+    let prefix_matches: Vec<_> =
+        all_scenarios.iter().filter(|scenario| scenario.name.starts_with(name)).collect();
     let is_single_file = |matches: &[&Scenario]| {
         let files = matches.iter().map(|scenario| &scenario.file);
         files.collect::<SortedSet<_>>().len() == 1
@@ -375,9 +339,7 @@ fn select_scenarios<'a>(
 /// All scenarios in the source tree, by directory and then by name.
 fn find_scenarios(root: &Path) -> anyhow::Result<Vec<Scenario>> {
     let mut found_scenarios = Vec::new();
-    let directories = PLAYERS
-        .iter()
-        .map(|player| root.join(player.name).join("testdata"));
+    let directories = PLAYERS.iter().map(|player| root.join(player.name).join("testdata"));
     for directory in directories.chain([root.join(STORIES_DIR)]) {
         for file in scenario_files(&directory).map_err(refused)? {
             found_scenarios.extend(load_scenarios(&file)?);
@@ -395,10 +357,7 @@ pub(crate) fn stories(root: &Path) -> anyhow::Result<Vec<InitialView>> {
 
 fn scenario_files(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let entries = fs::read_dir(directory).with_context(|| {
-        format!(
-            "cannot read {}; run inside the source tree",
-            directory.display()
-        )
+        format!("cannot read {}; run inside the source tree", directory.display())
     })?;
     let paths = entries.map(|entry| entry.map(|entry| entry.path()));
     let mut paths = paths.collect::<Result<Vec<_>, _>>()?;

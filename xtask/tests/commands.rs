@@ -113,26 +113,12 @@ fn invalid_input_gives_one_line_and_status_2() {
         &["cluster", "--algorithm", "raft", "--shards", "2"],
         &["cluster", "--out", "/proc/self/status/report"],
         &["cluster", "--commit-delay", "200ms"],
-        &[
-            "cluster",
-            "--durability",
-            "memory",
-            "--fault",
-            "kill:1@1s+1s",
-        ],
+        &["cluster", "--durability", "memory", "--fault", "kill:1@1s+1s"],
         &["sim", "--faults", "melt"],
         &["sim", "--trace"],
         &["sim", "--first-seed", "18446744073709551615"],
         // This must be rejected before the simulation starts.
-        &[
-            "sim",
-            "--algorithm",
-            "twophase,raft",
-            "--coordinator",
-            "replicated",
-            "--seeds",
-            "3",
-        ],
+        &["sim", "--algorithm", "twophase,raft", "--coordinator", "replicated", "--seeds", "3"],
         &[
             "sim",
             "--algorithm",
@@ -179,24 +165,11 @@ fn closed_stdout_ends_a_command_quietly() {
 fn certificates_are_not_overwritten_and_world_readable_key_is_rejected() {
     let directory = TestDir::new();
     let certs_output = xtask(&["certs", directory.path_str(), "--nodes", "2"]);
-    assert!(
-        certs_output.status.success(),
-        "{}",
-        text(&certs_output.stderr)
-    );
-    for name in [
-        "ca.pem",
-        "node-1.pem",
-        "node-2.key",
-        "client.pem",
-        "operator.key",
-    ] {
+    assert!(certs_output.status.success(), "{}", text(&certs_output.stderr));
+    for name in ["ca.pem", "node-1.pem", "node-2.key", "client.pem", "operator.key"] {
         assert!(directory.path().join(name).exists(), "{name}");
     }
-    assert_eq!(
-        xtask(&["certs", directory.path_str()]).status.code(),
-        Some(2)
-    );
+    assert_eq!(xtask(&["certs", directory.path_str()]).status.code(), Some(2));
 
     let config_path = directory.path().join("node.toml");
     let config_text = r#"
@@ -218,11 +191,7 @@ address = "127.0.0.1:1"
     let unformatted_output = xtask(&["node", "--config", config_path]);
     assert_eq!(unformatted_output.status.code(), Some(2));
     let format_output = xtask(&["node", "--config", config_path, "--format"]);
-    assert!(
-        format_output.status.success(),
-        "{}",
-        text(&format_output.stderr)
-    );
+    assert!(format_output.status.success(), "{}", text(&format_output.stderr));
     let wal_output = xtask(&["wal", directory.path().join("data").to_str().expect("text")]);
     assert!(wal_output.status.success(), "{}", text(&wal_output.stderr));
 
@@ -244,10 +213,7 @@ fn a_simulation_prints_json_and_nothing_else() {
     let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
     assert_eq!(json["schema"], 1);
     let run = &json["runs"][0];
-    assert_eq!(
-        (&run["algorithm"], &run["seeds"]),
-        (&"paxos".into(), &3.into())
-    );
+    assert_eq!((&run["algorithm"], &run["seeds"]), (&"paxos".into(), &3.into()));
     assert!(run["events"].as_u64() > Some(0));
     assert_eq!(run["violations"], serde_json::json!([]));
     assert!(run["faults"].is_object() && run["checks"].is_object());
@@ -264,14 +230,8 @@ fn a_range_of_seeds_begins_at_the_first_seed_and_includes_the_operator() {
     let event_count = |run: &serde_json::Value| run["events"].as_u64().expect("a number");
     let range_run = run(&["--first-seed", "700", "--seeds", "2"]);
     let events_per_seed = ["700", "701"].map(|seed| event_count(&run(&["--seed", seed])));
-    assert_eq!(
-        event_count(&range_run),
-        events_per_seed[0] + events_per_seed[1]
-    );
-    assert!(
-        range_run["operator"]["disks_lost"].as_u64() > Some(0),
-        "{range_run}"
-    );
+    assert_eq!(event_count(&range_run), events_per_seed[0] + events_per_seed[1]);
+    assert!(range_run["operator"]["disks_lost"].as_u64() > Some(0), "{range_run}");
 }
 
 #[test]
@@ -280,13 +240,9 @@ fn groups_are_simulated_only_for_replicated_logs() {
     assert!(output.status.success(), "{}", text(&output.stderr));
     let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
     let runs = json["runs"].as_array().expect("a list").iter();
-    let runs: Vec<_> = runs
-        .map(|run| (run["algorithm"].as_str(), run["groups"].as_u64()))
-        .collect();
-    assert_eq!(
-        runs,
-        [(Some("multipaxos"), Some(3)), (Some("raft"), Some(3))]
-    );
+    let runs: Vec<_> =
+        runs.map(|run| (run["algorithm"].as_str(), run["groups"].as_u64())).collect();
+    assert_eq!(runs, [(Some("multipaxos"), Some(3)), (Some("raft"), Some(3))]);
     let rejected_output = xtask(&["sim", "--groups", "3", "--algorithm", "raft,paxos"]);
     assert_eq!(rejected_output.status.code(), Some(2));
     assert!(text(&rejected_output.stderr).contains("leave paxos out"));
@@ -294,24 +250,11 @@ fn groups_are_simulated_only_for_replicated_logs() {
 
 #[test]
 fn a_seed_replays_to_the_same_trace() {
-    let replay = || {
-        xtask(&[
-            "sim",
-            "--algorithm",
-            "paxos",
-            "--seed",
-            "5",
-            "--trace",
-            "--nodes",
-            "3",
-        ])
-    };
+    let replay =
+        || xtask(&["sim", "--algorithm", "paxos", "--seed", "5", "--trace", "--nodes", "3"]);
     let trace_of = |output: &Output| -> Vec<String> {
         let lines = text(&output.stdout).lines();
-        lines
-            .take_while(|line| !line.starts_with("paxos:"))
-            .map(str::to_owned)
-            .collect()
+        lines.take_while(|line| !line.starts_with("paxos:")).map(str::to_owned).collect()
     };
     let (first_output, second_output) = (replay(), replay());
     assert!(trace_of(&first_output).len() > 100);
@@ -323,19 +266,12 @@ fn a_scenario_on_two_algorithms_is_labelled_and_drawn_for_each() {
     let directory = TestDir::new();
     let svg_path = directory.path().join("story.svg");
     let scenario = "story_6_the_coordinator_dies";
-    let output = xtask(&[
-        "scenario",
-        scenario,
-        "--svg",
-        svg_path.to_str().expect("text"),
-    ]);
+    let output = xtask(&["scenario", scenario, "--svg", svg_path.to_str().expect("text")]);
     let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
     assert!(output.status.success(), "{stderr}");
     assert_eq!(stdout.matches("# The coordinator dies").count(), 1);
     for (algorithm, is_locked) in [("twophase", true), ("threephase", false)] {
-        let (_, transcript) = stdout
-            .split_once(&format!("\non {algorithm}:\n"))
-            .expect(algorithm);
+        let (_, transcript) = stdout.split_once(&format!("\non {algorithm}:\n")).expect(algorithm);
         let (steps, _) = transcript.split_once("> restart a").expect("it comes back");
         assert_eq!(steps.contains("> expect locked b T"), is_locked, "{steps}");
         let file = directory.path().join(format!("story-{algorithm}.svg"));
@@ -363,10 +299,7 @@ fn a_scenario_that_fails_is_not_drawn_and_warns() {
     let stderr = text(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{stderr}");
     assert!(stderr.contains("mine.svg is not drawn"), "{stderr}");
-    assert!(
-        !stderr.contains("earlier") && !svg_path.exists(),
-        "{stderr}"
-    );
+    assert!(!stderr.contains("earlier") && !svg_path.exists(), "{stderr}");
     let output = play("commit");
     assert!(output.status.success(), "{}", text(&output.stdout));
     assert!(svg_path.exists());
@@ -383,11 +316,7 @@ fn a_cluster_survives_a_kill_and_leaves_no_process_behind() {
     let mut pid = 0;
     let output = retry_until_costs_known(|| {
         let child = Command::new(env!("CARGO_BIN_EXE_xtask"))
-            .args(
-                command_line
-                    .split_whitespace()
-                    .chain([directory.path_str()]),
-            )
+            .args(command_line.split_whitespace().chain([directory.path_str()]))
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
@@ -399,17 +328,11 @@ fn a_cluster_survives_a_kill_and_leaves_no_process_behind() {
     let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
     assert_eq!(json["schema"], 1);
     let run = &json["runs"][0];
-    assert_eq!(
-        (&run["algorithm"], &run["nodes"]),
-        (&"paxos".into(), &3.into())
-    );
+    assert_eq!((&run["algorithm"], &run["nodes"]), (&"paxos".into(), &3.into()));
     assert!(run["operations"].as_u64() > Some(0), "{run}");
     assert_eq!(run["check"]["ok"], true, "{run}");
     assert_eq!(run["faults"][0]["node"], 3);
-    assert!(
-        run["per_operation"]["messages"].as_f64() > Some(0.0),
-        "{run}"
-    );
+    assert!(run["per_operation"]["messages"].as_f64() > Some(0.0), "{run}");
     assert!(run["per_operation"]["syncs"].as_f64() > Some(0.0), "{run}");
     assert!(run["rss_bytes_max"].as_u64() > Some(0));
     let runs: Vec<_> = json["runs"].as_array().expect("a list").iter().collect();
@@ -417,11 +340,7 @@ fn a_cluster_survives_a_kill_and_leaves_no_process_behind() {
     assert!(directory.path().join("report.html").exists());
 
     let rebuild_output = xtask(&["report", directory.path_str()]);
-    assert!(
-        rebuild_output.status.success(),
-        "{}",
-        text(&rebuild_output.stderr)
-    );
+    assert!(rebuild_output.status.success(), "{}", text(&rebuild_output.stderr));
     assert_eq!(node_command_lines(pid), Vec::<String>::new());
 }
 
@@ -431,11 +350,7 @@ fn a_killed_command_leaves_no_process_behind() {
     let directory = TestDir::new();
     let command_line = "cluster --algorithm paxos --duration 600 --clients 1 --out";
     let mut child = Command::new(env!("CARGO_BIN_EXE_xtask"))
-        .args(
-            command_line
-                .split_whitespace()
-                .chain([directory.path_str()]),
-        )
+        .args(command_line.split_whitespace().chain([directory.path_str()]))
         // A killed command leaves the nodes' files, which go with this directory.
         .env("CARGO_TARGET_DIR", directory.path_str())
         .stdout(Stdio::null())
@@ -447,10 +362,7 @@ fn a_killed_command_leaves_no_process_behind() {
     child.kill().expect("it runs");
     child.wait().expect("it exits");
     block_until("they end", || node_command_lines(pid).is_empty());
-    let leftover_dir = directory
-        .path()
-        .join("cluster")
-        .join(format!("paxos-{pid}-0"));
+    let leftover_dir = directory.path().join("cluster").join(format!("paxos-{pid}-0"));
     assert!(leftover_dir.exists(), "the nodes' files are elsewhere");
 }
 
@@ -469,11 +381,7 @@ fn a_cluster_continues_when_its_program_is_replaced() {
     let command_line = "cluster --algorithm paxos --duration 1 --warmup 0 --clients 2 --keys 10 \
                 --fault kill:3@200ms+200ms --out";
     let child = Command::new(&program)
-        .args(
-            command_line
-                .split_whitespace()
-                .chain([directory.path_str()]),
-        )
+        .args(command_line.split_whitespace().chain([directory.path_str()]))
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()
@@ -537,12 +445,7 @@ fn compare_fails_only_for_regressions() {
     assert!(text(&regression_output.stderr).contains("operations/s is 10.0 % worse"));
     assert_eq!(compare(&fast_report, &fast_report).status.code(), Some(0));
     assert_eq!(compare(&slow_report, &fast_report).status.code(), Some(0));
-    assert_eq!(
-        xtask(&["compare", &fast_report, &slow_report])
-            .status
-            .code(),
-        Some(0)
-    );
+    assert_eq!(xtask(&["compare", &fast_report, &slow_report]).status.code(), Some(0));
     report["runs"][0]["algorithm"] = "paxos".into();
     let extra_report = format!("{slow_report}/more.json");
     fs::write(&extra_report, report.to_string()).expect("there is room");
@@ -582,16 +485,10 @@ fn nodes_run_on_named_hosts_and_leave_nothing_there() {
     let args: Vec<&str> = command_line.split_whitespace().collect();
     let report_dir = directory.path().join("report");
     let extra_args = ["--ssh", ssh.to_str().expect("text"), "--out"];
-    let extra_args = extra_args
-        .into_iter()
-        .chain([report_dir.to_str().expect("text")]);
+    let extra_args = extra_args.into_iter().chain([report_dir.to_str().expect("text")]);
     let run = |file: &str| {
-        let all_args: Vec<&str> = args
-            .iter()
-            .copied()
-            .chain([file])
-            .chain(extra_args.clone())
-            .collect();
+        let all_args: Vec<&str> =
+            args.iter().copied().chain([file]).chain(extra_args.clone()).collect();
         xtask(&all_args)
     };
     let output = run(&valid_hosts_file);
@@ -606,18 +503,11 @@ fn nodes_run_on_named_hosts_and_leave_nothing_there() {
     assert!(leftovers.is_empty(), "{leftovers:?}");
 
     for (name, hosts_text, expected_error) in [
-        (
-            "lost",
-            "127.0.0.1 ssh=nowhere\n".to_owned(),
-            "host nowhere: cannot be reached by ssh",
-        ),
+        ("lost", "127.0.0.1 ssh=nowhere\n".to_owned(), "host nowhere: cannot be reached by ssh"),
         ("word", "127.0.0.1 port=7\n".to_owned(), "line 1: `port=7`"),
         (
             "none",
-            format!(
-                "127.0.0.1 ssh=a folder={} program=/no/such/file\n",
-                remote_dir.display()
-            ),
+            format!("127.0.0.1 ssh=a folder={} program=/no/such/file\n", remote_dir.display()),
             "/no/such/file does not run there",
         ),
         (
@@ -627,11 +517,7 @@ fn nodes_run_on_named_hosts_and_leave_nothing_there() {
         ),
     ] {
         let output = run(&write_hosts_file(name, &hosts_text));
-        let stderr = text(&output.stderr)
-            .lines()
-            .last()
-            .unwrap_or_default()
-            .to_owned();
+        let stderr = text(&output.stderr).lines().last().unwrap_or_default().to_owned();
         assert_eq!(output.status.code(), Some(2), "{stderr}");
         assert!(stderr.contains(expected_error), "{stderr}");
     }

@@ -48,15 +48,9 @@ fn any_bytes_are_a_message_or_a_typed_error() {
         };
         let name = NAMES[usize::from(selector >> 1) % NAMES.len()];
         let is_record = selector & 1 == 1;
-        assert!(Shipped::named(
-            name,
-            &mut DecodeVisitor { is_record, bytes }
-        ));
+        assert!(Shipped::named(name, &mut DecodeVisitor { is_record, bytes }));
     };
-    let corpus_dir = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/__fuzz__/messages_and_records"
-    );
+    let corpus_dir = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/__fuzz__/messages_and_records");
     consensus_core::fuzz::replay(corpus_dir, check);
     bolero::check!(name = "messages_and_records").for_each(check);
 }

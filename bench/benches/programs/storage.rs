@@ -24,10 +24,7 @@ use std::{
 };
 
 const PAYLOAD: [u8; 256] = [0x5a; 256];
-const IDENTITY: Identity = Identity {
-    cluster: ClusterId(1),
-    node: NodeId(1),
-};
+const IDENTITY: Identity = Identity { cluster: ClusterId(1), node: NodeId(1) };
 
 struct DurableSender(Sender<Lsn>);
 
@@ -65,13 +62,7 @@ struct Log<D> {
 
 impl<D: Disk> Log<D> {
     fn new(disk: D, durable_lsns: Receiver<Lsn>) -> Self {
-        Self {
-            disk,
-            durable_lsns,
-            next_lsn: 1,
-            durable_lsn: 0,
-            released_lsn: 1,
-        }
+        Self { disk, durable_lsns, next_lsn: 1, durable_lsn: 0, released_lsn: 1 }
     }
 
     /// Appends `batch_records` records and waits until at most `backlog_records` records are not durable.

@@ -9,9 +9,7 @@ use std::{
 
 /// Prints the results that Criterion has saved since the time that the launcher names.
 pub(crate) fn print() {
-    let since_unix_nanos = env::var("BENCH_SINCE")
-        .ok()
-        .and_then(|value| value.parse().ok());
+    let since_unix_nanos = env::var("BENCH_SINCE").ok().and_then(|value| value.parse().ok());
     let since = SystemTime::UNIX_EPOCH
         + Duration::from_nanos(since_unix_nanos.expect("the launcher sets it"));
     let directory = PathBuf::from(env::var_os("CRITERION_HOME").expect("the launcher sets it"));

@@ -124,20 +124,12 @@ async fn connect_pair(remote_runtime: &Runtime) -> EndpointPair {
     for endpoint in &endpoints {
         endpoint.set_members(members.clone());
     }
-    while endpoints
-        .iter()
-        .any(|endpoint| endpoint.connected().is_empty())
-    {
+    while endpoints.iter().any(|endpoint| endpoint.connected().is_empty()) {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     let identity = ca.issue(Role::Client).expect("randomness");
     let client = Client::connect(members, &identity, Limits::default(), None).expect("a port");
-    EndpointPair {
-        _endpoints: endpoints,
-        peers,
-        counter,
-        client,
-    }
+    EndpointPair { _endpoints: endpoints, peers, counter, client }
 }
 
 impl EndpointPair {

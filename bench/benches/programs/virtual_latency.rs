@@ -20,9 +20,7 @@ fn in_virtual_time(c: &mut Criterion<settings::VirtualTime>) {
                     let mut cluster = VirtualTime::<A, L>::new(node_count, &A::Options::default())
                         .expect("the default options fit any number of members");
                     b.iter_custom(|commit_count| {
-                        (0..commit_count)
-                            .map(|_| cluster.decide().expect("nothing fails"))
-                            .sum()
+                        (0..commit_count).map(|_| cluster.decide().expect("nothing fails")).sum()
                     });
                 });
             }

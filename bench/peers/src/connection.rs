@@ -43,10 +43,7 @@ impl Connection {
                 for paths in paths.chunks(CREATE_BATCH_SIZE) {
                     let requests = paths.iter().map(|path| client.create(path, &[], &options));
                     for result in join_all(requests).await {
-                        assert!(
-                            matches!(result, Ok(_) | Err(Error::NodeExists)),
-                            "{result:?}"
-                        );
+                        assert!(matches!(result, Ok(_) | Err(Error::NodeExists)), "{result:?}");
                     }
                 }
             }

@@ -16,10 +16,7 @@ const TURN_CPU_TIME: Duration = Duration::from_millis(150);
 /// CPU time that this thread has used: other processes on the machine do not count.
 fn cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
-    Duration::new(
-        time.tv_sec.unsigned_abs(),
-        time.tv_nsec.unsigned_abs() as u32,
-    )
+    Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec.unsigned_abs() as u32)
 }
 
 /// Three nodes that can decide commands.
@@ -37,9 +34,7 @@ const CONTENDERS: &[(&str, bool, StartCluster)] = &[
     #[cfg(feature = "protoc")]
     ("raft-rs 0.7.0", false, |_| raft_rs_peer::start(false)),
     #[cfg(feature = "protoc")]
-    ("raft-rs 0.7.0, batched", false, |_| {
-        raft_rs_peer::start(true)
-    }),
+    ("raft-rs 0.7.0, batched", false, |_| raft_rs_peer::start(true)),
     ("omnipaxos 0.2.4", false, |_| omnipaxos_peer::start(1)),
     ("omnipaxos 0.2.4, batched", false, omnipaxos_peer::start),
     ("multipaxos", true, |_| ours::multipaxos()),
@@ -72,18 +67,13 @@ fn median_nanos_per_command(window: usize) -> Vec<f64> {
     for turn_nanos in &mut turn_nanos {
         turn_nanos.sort_unstable_by(f64::total_cmp);
     }
-    turn_nanos
-        .iter()
-        .map(|turn_nanos| turn_nanos[TURNS / 2])
-        .collect()
+    turn_nanos.iter().map(|turn_nanos| turn_nanos[TURNS / 2]).collect()
 }
 
 /// Prints the table.
 pub(crate) fn show() {
-    let mut table = table(
-        "CPU per command, in memory",
-        WINDOWS.map(|window| format!("window {window}")),
-    );
+    let mut table =
+        table("CPU per command, in memory", WINDOWS.map(|window| format!("window {window}")));
     let columns: Vec<Vec<f64>> = WINDOWS.into_iter().map(median_nanos_per_command).collect();
     for (row, (name, is_ours, _)) in CONTENDERS.iter().enumerate() {
         let cells = columns.iter().map(|column| {
@@ -91,10 +81,7 @@ pub(crate) fn show() {
             if !is_ours {
                 return format!("{time:.0} ns");
             }
-            let peer_times = column
-                .iter()
-                .zip(CONTENDERS)
-                .filter(|(_, (_, is_ours, _))| !is_ours);
+            let peer_times = column.iter().zip(CONTENDERS).filter(|(_, (_, is_ours, _))| !is_ours);
             let best_peer_time = best(peer_times.map(|(time, _)| *time), f64::min);
             format!("{time:.0} ns ({:.2}×)", time / best_peer_time)
         });

@@ -55,50 +55,26 @@ fn open_raft(layout: Layout, client_count: usize) -> Box<dyn Clients> {
 
 /// Ours is last. It is compared with the best of the others.
 const CONTENDERS: [(&str, bool, StartCluster); 10] = [
-    (
-        "openraft 0.10.0-alpha.37, one runtime of two workers",
-        false,
-        |client_count| open_raft(Layout::Shared, client_count),
-    ),
-    ("the same, one thread", false, |client_count| {
-        open_raft(Layout::Single, client_count)
+    ("openraft 0.10.0-alpha.37, one runtime of two workers", false, |client_count| {
+        open_raft(Layout::Shared, client_count)
     }),
-    (
-        "the same, a worker for nodes and one for clients",
-        false,
-        |client_count| open_raft(Layout::Split, client_count),
-    ),
-    (
-        "the same, the leader with the clients, the others apart",
-        false,
-        |client_count| open_raft(Layout::LeaderWithClients, client_count),
-    ),
-    (
-        "multipaxos, one thread",
-        true,
-        on_one_thread::<multipaxos::MultiPaxos>,
-    ),
+    ("the same, one thread", false, |client_count| open_raft(Layout::Single, client_count)),
+    ("the same, a worker for nodes and one for clients", false, |client_count| {
+        open_raft(Layout::Split, client_count)
+    }),
+    ("the same, the leader with the clients, the others apart", false, |client_count| {
+        open_raft(Layout::LeaderWithClients, client_count)
+    }),
+    ("multipaxos, one thread", true, on_one_thread::<multipaxos::MultiPaxos>),
     (
         "the same, the leader with the clients, the others apart",
         true,
         on_two_threads::<multipaxos::MultiPaxos>,
     ),
-    (
-        "the same, with a key-value store",
-        true,
-        with_store::<multipaxos::MultiPaxos>,
-    ),
+    ("the same, with a key-value store", true, with_store::<multipaxos::MultiPaxos>),
     ("raft, one thread", true, on_one_thread::<raft::Raft>),
-    (
-        "the same, the leader with the clients, the others apart",
-        true,
-        on_two_threads::<raft::Raft>,
-    ),
-    (
-        "the same, with a key-value store",
-        true,
-        with_store::<raft::Raft>,
-    ),
+    ("the same, the leader with the clients, the others apart", true, on_two_threads::<raft::Raft>),
+    ("the same, with a key-value store", true, with_store::<raft::Raft>),
 ];
 
 /// Operations per second of a fresh cluster, in one turn.
@@ -143,10 +119,7 @@ pub(crate) fn show() {
             if !is_ours {
                 return format!("{rate:.0}");
             }
-            let peer_rates = column
-                .iter()
-                .zip(CONTENDERS)
-                .filter(|(_, (_, is_ours, _))| !is_ours);
+            let peer_rates = column.iter().zip(CONTENDERS).filter(|(_, (_, is_ours, _))| !is_ours);
             let best_peer_rate = best(peer_rates.map(|(rate, _)| *rate), f64::max);
             format!("{rate:.0} ({:.2}×)", rate / best_peer_rate)
         });

@@ -41,21 +41,15 @@ impl ThreeNodes {
 impl Cluster for ThreeNodes {
     fn decide(&mut self, window: usize) {
         for _ in 0..window {
-            let command = Command {
-                _payload: [7; PAYLOAD_BYTES],
-            };
+            let command = Command { _payload: [7; PAYLOAD_BYTES] };
             let append_result = self.nodes[self.leader_index].append(command);
             append_result.expect("a leader takes commands");
         }
         self.settle();
         for (node, entries_read) in self.nodes.iter().zip(&mut self.entries_read) {
-            let decided_count = node
-                .read_decided_suffix(*entries_read)
-                .map_or(0, |suffix| suffix.len());
-            assert_eq!(
-                decided_count, window,
-                "every node has decided every command"
-            );
+            let decided_count =
+                node.read_decided_suffix(*entries_read).map_or(0, |suffix| suffix.len());
+            assert_eq!(decided_count, window, "every node has decided every command");
             *entries_read += decided_count;
         }
     }
@@ -70,11 +64,7 @@ pub(crate) fn start(batch_size: usize) -> Box<dyn Cluster> {
                 nodes: vec![1, 2, 3],
                 ..ClusterConfig::default()
             },
-            server_config: ServerConfig {
-                pid,
-                batch_size,
-                ..ServerConfig::default()
-            },
+            server_config: ServerConfig { pid, batch_size, ..ServerConfig::default() },
         };
         config.build(MemoryStorage::default()).expect("it is valid")
     };
@@ -84,11 +74,7 @@ pub(crate) fn start(batch_size: usize) -> Box<dyn Cluster> {
         in_flight: Vec::new(),
         entries_read: [0; 3],
     };
-    while cluster
-        .nodes
-        .iter()
-        .any(|node| node.get_current_leader().is_none())
-    {
+    while cluster.nodes.iter().any(|node| node.get_current_leader().is_none()) {
         cluster.nodes.iter_mut().for_each(OmniPaxos::tick);
         cluster.settle();
     }

@@ -158,10 +158,7 @@ impl RaftLogStorage<Types> for Log {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let last_log_id = self.read_state().entries.last().map(|entry| entry.log_id());
-        Ok(LogState {
-            last_purged_log_id: None,
-            last_log_id,
-        })
+        Ok(LogState { last_purged_log_id: None, last_log_id })
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<Types>) -> io::Result<()> {
@@ -277,10 +274,7 @@ impl RaftNetworkFactory<Types> for NodeDirectory {
     type Network = PeerConnection;
 
     async fn new_client(&mut self, to: u64, (): &()) -> PeerConnection {
-        PeerConnection {
-            directory: self.clone(),
-            to,
-        }
+        PeerConnection { directory: self.clone(), to }
     }
 }
 
@@ -292,10 +286,7 @@ impl RaftNetworkV2<Types> for PeerConnection {
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        self.node()?
-            .append_entries(request)
-            .await
-            .map_err(unreachable_error)
+        self.node()?.append_entries(request).await.map_err(unreachable_error)
     }
 
     fn stream_append<'s, S>(
@@ -349,10 +340,7 @@ fn current_thread_runtime() -> Runtime {
 }
 
 fn multi_thread_runtime(worker_count: usize) -> Runtime {
-    let runtime = Builder::new_multi_thread()
-        .worker_threads(worker_count)
-        .enable_time()
-        .build();
+    let runtime = Builder::new_multi_thread().worker_threads(worker_count).enable_time().build();
     runtime.expect("threads can be had")
 }
 
@@ -368,10 +356,8 @@ impl OpenRaft {
         let directory = NodeDirectory::default();
         let start_on_runtime = |id| {
             let uses_client_runtime = id == 0 && matches!(layout, Layout::LeaderWithClients);
-            let runtime = node_runtime
-                .as_ref()
-                .filter(|_| !uses_client_runtime)
-                .unwrap_or(&client_runtime);
+            let runtime =
+                node_runtime.as_ref().filter(|_| !uses_client_runtime).unwrap_or(&client_runtime);
             // A node's tasks stay on the runtime on which it was started.
             runtime.block_on(start_node(id, directory.clone()))
         };
@@ -464,12 +450,7 @@ mod tests {
     /// When a cluster is dropped it checks that every node has counted every command.
     #[test]
     fn nodes_and_clients_work_on_any_threads() {
-        for layout in [
-            Layout::Shared,
-            Layout::Single,
-            Layout::Split,
-            Layout::LeaderWithClients,
-        ] {
+        for layout in [Layout::Shared, Layout::Single, Layout::Split, Layout::LeaderWithClients] {
             let mut cluster = OpenRaft::start(layout, 3);
             assert!(cluster.run(5) > Duration::ZERO, "{layout:?}");
         }

@@ -19,19 +19,13 @@ struct ThreeNodes {
 }
 
 fn count_commands(entries: &[Entry]) -> u64 {
-    entries
-        .iter()
-        .filter(|entry| !entry.data.is_empty())
-        .count() as u64
+    entries.iter().filter(|entry| !entry.data.is_empty()).count() as u64
 }
 
 impl ThreeNodes {
     /// `RawNode::propose` sends the same message, with a single entry.
     fn propose(&mut self, command_count: usize) {
-        let entry = || Entry {
-            data: Bytes::from_static(&[7; PAYLOAD_BYTES]),
-            ..Entry::default()
-        };
+        let entry = || Entry { data: Bytes::from_static(&[7; PAYLOAD_BYTES]), ..Entry::default() };
         let mut message = Message {
             from: self.nodes[0].raft.id,
             entries: (0..command_count).map(|_| entry()).collect(),
@@ -71,17 +65,14 @@ impl ThreeNodes {
 
     fn settle(&mut self) {
         loop {
-            let is_busy = (0..3).fold(false, |is_busy, node_index| {
-                self.ready(node_index) || is_busy
-            });
+            let is_busy =
+                (0..3).fold(false, |is_busy, node_index| self.ready(node_index) || is_busy);
             if !is_busy && self.in_flight.is_empty() {
                 return;
             }
             for message in self.in_flight.drain(..) {
                 let receiver_index = message.to as usize - 1;
-                self.nodes[receiver_index]
-                    .step(message)
-                    .expect("peers know each other");
+                self.nodes[receiver_index].step(message).expect("peers know each other");
             }
         }
     }

@@ -39,20 +39,11 @@ pub(crate) struct Load {
 
 /// Measures, and prints the run as one line of JSON.
 pub(crate) fn show(load: &Load) {
-    let workload = Workload {
-        payload: load.payload_bytes,
-        seed: SEED,
-        ..Workload::default()
-    };
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build();
+    let workload = Workload { payload: load.payload_bytes, seed: SEED, ..Workload::default() };
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let (measured, cpu_used) = runtime.expect("threads").block_on(measure(load, &workload));
     let run = report_run(load, &workload, measured, cpu_used);
-    println!(
-        "{}",
-        serde_json::to_string(&run).expect("names are strings")
-    );
+    println!("{}", serde_json::to_string(&run).expect("names are strings"));
 }
 
 /// The run as a report has it.
@@ -111,9 +102,7 @@ fn cpu_time(member_pids: &[u32]) -> Duration {
         // The second field is the program's name in brackets, which may hold anything.
         let (_, fields) = stat.rsplit_once(')').expect("a process has a name");
         let cpu_time_fields = fields.split_whitespace().skip(11).take(2);
-        cpu_time_fields
-            .map(|ticks| ticks.parse::<u64>().expect("clock ticks"))
-            .sum::<u64>()
+        cpu_time_fields.map(|ticks| ticks.parse::<u64>().expect("clock ticks")).sum::<u64>()
     };
     let ticks: u64 = member_pids.iter().map(process_ticks).sum();
     Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
@@ -123,9 +112,7 @@ fn cpu_time(member_pids: &[u32]) -> Duration {
 fn resident_bytes_max(member_pids: &[u32]) -> Option<u64> {
     member_pids.iter().try_fold(0, |max_bytes: u64, pid| {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-        let peak_text = status
-            .lines()
-            .find_map(|line| line.strip_prefix("VmHWM:"))?;
+        let peak_text = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
         let kib: u64 = peak_text.split_whitespace().next()?.parse().ok()?;
         Some(max_bytes.max(kib << 10))
     })
@@ -230,10 +217,8 @@ async fn run_open_loop(
     mut operations: Operations,
     shared: Arc<Shared>,
 ) {
-    let (runtime, free_clients) = (
-        Handle::current(),
-        Arc::new(Semaphore::new(client_count as usize)),
-    );
+    let (runtime, free_clients) =
+        (Handle::current(), Arc::new(Semaphore::new(client_count as usize)));
     // On a thread of its own: the runtime's timers have a resolution of a millisecond, which would be most of the
     // latency.
     let pacer = tokio::task::spawn_blocking(move || {
@@ -259,9 +244,7 @@ async fn run_open_loop(
                     // All are busy, which is not the clients' fault.
                     Err(_) => free_clients.acquire().await.expect("it is never closed"),
                 };
-                shared
-                    .put(&mut connection, client, key_value, intended_start)
-                    .await;
+                shared.put(&mut connection, client, key_value, intended_start).await;
             };
             puts.spawn_on(put, &runtime);
         }
@@ -285,8 +268,6 @@ async fn run_closed_loop_client(
         }
         shared.records.issue(client_number, intended_start);
         let key_value = next_put(&mut operations);
-        shared
-            .put(&mut connection, client_number, key_value, intended_start)
-            .await;
+        shared.put(&mut connection, client_number, key_value, intended_start).await;
     }
 }

@@ -63,32 +63,19 @@ mod tests {
                 panic!("a transfer is a transfer")
             };
             assert_eq!(updates.iter().map(|update| update.delta).sum::<i64>(), 0);
-            assert!(
-                updates.iter().all(|update| update.delta != 0),
-                "zero would be read-only"
-            );
+            assert!(updates.iter().all(|update| update.delta != 0), "zero would be read-only");
             assert_eq!(updates.len(), usize::from(node_count));
         }
     }
 
     #[test]
     fn an_abort_is_not_a_failure() {
-        let transaction = Transaction {
-            coordinator: NodeId(1),
-            boot: Boot(1),
-            sequence: 1,
-        };
-        let aborted = bank::Outcome::Aborted {
-            transaction,
-            reason: Bytes::new(),
-        };
+        let transaction = Transaction { coordinator: NodeId(1), boot: Boot(1), sequence: 1 };
+        let aborted = bank::Outcome::Aborted { transaction, reason: Bytes::new() };
         assert_eq!(outcome(&Answer::Done(encode(&aborted))), Outcome::Aborted);
         let committed = bank::Outcome::Committed { transaction };
         assert_eq!(outcome(&Answer::Done(encode(&committed))), Outcome::Done);
-        assert_eq!(
-            outcome(&Answer::Done(Bytes::from_static(b"?"))),
-            Outcome::Failed
-        );
+        assert_eq!(outcome(&Answer::Done(Bytes::from_static(b"?"))), Outcome::Failed);
         assert_eq!(outcome(&Answer::Unknown), Outcome::Unknown);
     }
 }

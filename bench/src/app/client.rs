@@ -116,9 +116,7 @@ impl Client {
     pub fn retries(&mut self, refusal: Refusal) -> bool {
         if let Refusal::NotLeader(hint) = refusal {
             let next_node = 1 + self.home.0 % self.node_count;
-            self.home = hint
-                .filter(|node| *node != self.home)
-                .unwrap_or(NodeId(next_node));
+            self.home = hint.filter(|node| *node != self.home).unwrap_or(NodeId(next_node));
         }
         kv::may_retry(refusal)
     }

@@ -51,15 +51,9 @@ mod tests {
     #[test]
     fn unknown_outcome_is_distinct_from_definite_failure() {
         assert_eq!(outcome(&Answer::Unknown), Outcome::Unknown);
-        assert_eq!(
-            outcome(&Answer::Refused(Refusal::SessionExpired)),
-            Outcome::Unknown
-        );
+        assert_eq!(outcome(&Answer::Refused(Refusal::SessionExpired)), Outcome::Unknown);
         assert_eq!(outcome(&Answer::Refused(Refusal::Busy)), Outcome::Failed);
-        assert_eq!(
-            outcome(&Answer::Refused(Refusal::Aborted)),
-            Outcome::Aborted
-        );
+        assert_eq!(outcome(&Answer::Refused(Refusal::Aborted)), Outcome::Aborted);
     }
 
     #[test]

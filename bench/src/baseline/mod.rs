@@ -55,9 +55,7 @@ impl Baseline {
     /// The baseline with this name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
-        Self::ALL
-            .into_iter()
-            .find(|baseline| baseline.name() == name)
+        Self::ALL.into_iter().find(|baseline| baseline.name() == name)
     }
 
     /// Whether an acknowledged write survives a power loss.

@@ -37,9 +37,7 @@ struct State {
 
 impl fmt::Debug for State {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("State")
-            .field("applied", &self.applied_index)
-            .finish_non_exhaustive()
+        f.debug_struct("State").field("applied", &self.applied_index).finish_non_exhaustive()
     }
 }
 
@@ -49,10 +47,7 @@ impl Store {
     }
 
     pub(super) fn on_disk(directory: &Path) -> Result<Self, BaselineError> {
-        let identity = Identity {
-            cluster: ClusterId(0),
-            node: NodeId(1),
-        };
+        let identity = Identity { cluster: ClusterId(0), node: NodeId(1) };
         wal::format(directory, identity)?;
         let sync_waiters = Arc::<SyncWaiters>::default();
         let completion = Notifier(Arc::clone(&sync_waiters));
@@ -61,15 +56,8 @@ impl Store {
     }
 
     fn new(log: Option<Wal>, sync_waiters: Arc<SyncWaiters>) -> Self {
-        let state = State {
-            machine: KeyValue::default(),
-            applied_index: Index::ZERO,
-            log,
-        };
-        Self {
-            state: Mutex::new(state),
-            sync_waiters,
-        }
+        let state = State { machine: KeyValue::default(), applied_index: Index::ZERO, log };
+        Self { state: Mutex::new(state), sync_waiters }
     }
 
     /// The number of syncs that the log has reported.

@@ -40,9 +40,7 @@ const SERVED_SUFFIX: &str = " ms";
 
 /// A detail without the time until the nodes served again, and that time.
 fn split_served_time(detail: &str) -> Option<(Option<&str>, f64)> {
-    let (rest, served_ms) = detail
-        .strip_suffix(SERVED_SUFFIX)?
-        .rsplit_once(SERVED_PREFIX)?;
+    let (rest, served_ms) = detail.strip_suffix(SERVED_SUFFIX)?.rsplit_once(SERVED_PREFIX)?;
     Some((rest.strip_suffix(SEPARATOR), served_ms.parse().ok()?))
 }
 
@@ -58,9 +56,7 @@ fn split_planned_time(detail: &str) -> Option<(f64, Option<&str>)> {
         Some((planned_text, rest)) => (planned_text, Some(rest)),
         None => (detail, None),
     };
-    let seconds = planned_text
-        .strip_prefix(PLANNED_PREFIX)?
-        .strip_suffix(PLANNED_SUFFIX)?;
+    let seconds = planned_text.strip_prefix(PLANNED_PREFIX)?.strip_suffix(PLANNED_SUFFIX)?;
     Some((seconds.parse().ok()?, rest))
 }
 
@@ -89,10 +85,7 @@ impl FaultReport {
     /// previous one is still in progress. `None` in reports of older releases.
     #[must_use]
     pub fn planned_s(&self) -> Option<f64> {
-        self.detail
-            .as_deref()
-            .and_then(split_planned_time)
-            .map(|(planned_s, _)| planned_s)
+        self.detail.as_deref().and_then(split_planned_time).map(|(planned_s, _)| planned_s)
     }
 
     /// Milliseconds from the fault until a probe at any node succeeded. Present only when the
@@ -105,21 +98,16 @@ impl FaultReport {
     /// Sets [`served_ms`](Self::served_ms).
     pub fn set_served_ms(&mut self, served_ms: f64) {
         let detail = self.detail.as_deref();
-        let rest = detail
-            .and_then(split_served_time)
-            .map_or(detail, |(rest, _)| rest);
+        let rest = detail.and_then(split_served_time).map_or(detail, |(rest, _)| rest);
         self.detail = Some(with_served_time(rest, served_ms));
     }
 
     /// Sets the scheduled time.
     pub fn set_planned_s(&mut self, seconds: f64) {
-        let rest = self
-            .detail
-            .as_deref()
-            .and_then(|detail| match split_planned_time(detail) {
-                Some((_, rest)) => rest,
-                None => Some(detail),
-            });
+        let rest = self.detail.as_deref().and_then(|detail| match split_planned_time(detail) {
+            Some((_, rest)) => rest,
+            None => Some(detail),
+        });
         self.detail = Some(with_planned_time(seconds, rest));
     }
 }

@@ -168,12 +168,7 @@ impl From<PerOperation> for model::PerOperation {
 
 impl From<model::PerOperation> for PerOperation {
     fn from(new: model::PerOperation) -> Self {
-        Self {
-            messages: new.messages,
-            bytes: new.bytes,
-            syncs: new.syncs,
-            cpu_us: new.cpu_us,
-        }
+        Self { messages: new.messages, bytes: new.bytes, syncs: new.syncs, cpu_us: new.cpu_us }
     }
 }
 
@@ -323,16 +318,12 @@ impl Run {
     pub fn details(&self) -> Details {
         let mut entries = self.verdict.reasons.iter();
         let details_json = entries.find_map(|entry| entry.strip_prefix(DETAILS_PREFIX));
-        details_json
-            .and_then(|json| serde_json::from_str(json).ok())
-            .unwrap_or_default()
+        details_json.and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default()
     }
 
     /// Replaces the run's additional settings and results.
     pub fn set_details(&mut self, details: &Details) {
-        self.verdict
-            .reasons
-            .retain(|entry| !is_details_entry(entry));
+        self.verdict.reasons.retain(|entry| !is_details_entry(entry));
         if *details != Details::default() {
             let json = serde_json::to_string(details).expect("all keys are strings");
             self.verdict.reasons.push(format!("{DETAILS_PREFIX}{json}"));
@@ -342,10 +333,7 @@ impl Run {
     /// The total number of cores that the nodes used while idle, or `None` if it was not measured.
     #[must_use]
     pub fn idle_cores(&self) -> Option<f64> {
-        self.verdict
-            .reasons
-            .iter()
-            .find_map(|entry| parse_idle_cores(entry))
+        self.verdict.reasons.iter().find_map(|entry| parse_idle_cores(entry))
     }
 
     /// Records how many cores its nodes used together while idle.
@@ -464,10 +452,7 @@ mod tests {
     fn a_placement_is_read_as_it_was_written() {
         for split in [Split::Whole, Split::Groups(48), Split::Shards(1)] {
             for location in ["same host", "nodes on 10.0.0.1, 10.0.0.2"] {
-                assert_eq!(
-                    Split::parse_placement(&split.at(location)),
-                    (location, split)
-                );
+                assert_eq!(Split::parse_placement(&split.at(location)), (location, split));
             }
         }
     }

@@ -53,22 +53,15 @@ fn runs_with_other_options_or_locations_are_not_repetitions() {
     assert!(!is_repetition_after(|details| {
         details.options.insert("reads".into(), "lease".into());
     }));
-    assert!(!is_repetition_after(|details| details
-        .sites
-        .push(Site::default())));
-    assert!(!is_repetition_after(|details| details
-        .regions
-        .push("ireland".into())));
+    assert!(!is_repetition_after(|details| details.sites.push(Site::default())));
+    assert!(!is_repetition_after(|details| details.regions.push("ireland".into())));
 }
 
 #[test]
 fn values_stored_in_strings_become_fields_and_convert_back() {
     let mut old = sample_run();
     old.placement = Split::Groups(8).at("same host, report 2");
-    old.verdict.reasons = vec![
-        "writes only: transfers".into(),
-        "another system: etcd 3.5".into(),
-    ];
+    old.verdict.reasons = vec!["writes only: transfers".into(), "another system: etcd 3.5".into()];
     old.set_idle_cores(0.015_34);
     old.faults[0].set_planned_s(2.5);
     old.faults[0].set_served_ms(15.0);
@@ -78,16 +71,10 @@ fn values_stored_in_strings_become_fields_and_convert_back() {
         (new.split, new.report_number, new.idle_cores),
         (Split::Groups(8), Some(2), Some(0.0153))
     );
-    assert_eq!(
-        (new.writes_only, new.system.as_deref()),
-        (true, Some("etcd 3.5"))
-    );
+    assert_eq!((new.writes_only, new.system.as_deref()), (true, Some("etcd 3.5")));
     assert_eq!(new.verdict.reasons.len(), 2);
     let fault = &new.faults[0];
-    assert_eq!(
-        (fault.planned_s, fault.served_ms, &fault.detail),
-        (Some(2.5), Some(15.0), &None)
-    );
+    assert_eq!((fault.planned_s, fault.served_ms, &fault.detail), (Some(2.5), Some(15.0), &None));
     assert!(!fault.skipped && new.faults[1].skipped);
     assert_eq!(Run::from(new), old);
 }
@@ -96,11 +83,7 @@ fn values_stored_in_strings_become_fields_and_convert_back() {
 fn released_comparison_fails_only_for_our_algorithms() {
     for (algorithm, regression_count) in [("raft", 1), ("echo", 0), ("etcd", 0)] {
         let [first, second] = [10_000.0, 5_000.0].map(|throughput_ops| {
-            let run = Run {
-                algorithm: algorithm.into(),
-                throughput_ops,
-                ..sample_run()
-            };
+            let run = Run { algorithm: algorithm.into(), throughput_ops, ..sample_run() };
             Report::from(model::Report::new(
                 String::new(),
                 model::Environment::default(),
@@ -116,10 +99,7 @@ fn released_comparison_fails_only_for_our_algorithms() {
 #[test]
 fn conversion_preserves_the_load() {
     assert_eq!(sample_run().to_model().load.version, 1);
-    assert_eq!(
-        Run::from(model::Run::default()).to_model().load,
-        model::Load::current()
-    );
+    assert_eq!(Run::from(model::Run::default()).to_model().load, model::Load::current());
 }
 
 /// Release 0.1.2 wrote the fixture, by joining two of its reports with `--mixed`.
@@ -136,10 +116,7 @@ fn report_of_release_0_1_2_round_trips_without_loss() {
         assert_eq!(rewritten_json["environment"], file["environment"]);
         for (index, run) in file["runs"].as_array().unwrap().iter().enumerate() {
             for (name, value) in run.as_object().unwrap() {
-                assert_eq!(
-                    rewritten_json["runs"][index][name], *value,
-                    "{name} of run {index}"
-                );
+                assert_eq!(rewritten_json["runs"][index][name], *value, "{name} of run {index}");
             }
         }
     }
@@ -150,11 +127,8 @@ fn conversion_preserves_the_failure_of_checks_and_steps() {
     for failure in [model::Failure::Violated, model::Failure::Inconclusive] {
         let is_violated = failure == model::Failure::Violated;
         let failure_and_reason = Some((failure, "a reason".to_owned()));
-        let check = CheckReport::from(model::CheckReport::new(
-            "atomic",
-            9,
-            failure_and_reason.clone(),
-        ));
+        let check =
+            CheckReport::from(model::CheckReport::new("atomic", 9, failure_and_reason.clone()));
         assert_eq!(check.is_broken(), is_violated);
         assert_eq!(model::CheckReport::from(check).failure, Some(failure));
         let run = model::Run::default();

@@ -50,12 +50,8 @@ impl From<CheckReport> for model::CheckReport {
 impl From<model::CheckReport> for CheckReport {
     fn from(new: model::CheckReport) -> Self {
         let is_inconclusive = new.failure == Some(Failure::Inconclusive);
-        let mut old = Self {
-            kind: new.kind,
-            operations: new.operations,
-            ok: new.ok,
-            detail: new.detail,
-        };
+        let mut old =
+            Self { kind: new.kind, operations: new.operations, ok: new.ok, detail: new.detail };
         if is_inconclusive && old.is_broken() {
             old.detail.insert_str(0, upgrade::UNCHECKED_PREFIX);
         }

@@ -82,10 +82,7 @@ impl Step {
     }
 
     const fn drops_messages(self) -> bool {
-        matches!(
-            self,
-            Self::OneAsked | Self::OnePreCommitted | Self::OneTold | Self::Decided
-        )
+        matches!(self, Self::OneAsked | Self::OnePreCommitted | Self::OneTold | Self::Decided)
     }
 }
 
@@ -126,12 +123,7 @@ impl fmt::Display for Cell {
                 write!(f, "{} after {blocked_ms:.1} ms", outcome_name(outcome))
             }
             Ending::Blocked(outcome) => {
-                write!(
-                    f,
-                    "blocks, {} hold locks; then {}",
-                    self.locks,
-                    outcome_name(outcome)
-                )
+                write!(f, "blocks, {} hold locks; then {}", self.locks, outcome_name(outcome))
             }
             Ending::Diverged => f.write_str("diverges"),
         }
@@ -151,12 +143,8 @@ pub struct Row {
 }
 
 /// Columns of the table.
-pub const PROTOCOLS: [&str; 4] = [
-    "2PC",
-    "3PC",
-    "3PC, quorum (E3PC)",
-    "2PC, coordinator replicated",
-];
+pub const PROTOCOLS: [&str; 4] =
+    ["2PC", "3PC", "3PC, quorum (E3PC)", "2PC, coordinator replicated"];
 
 /// A protocol's cluster configuration and message names.
 struct ProtocolSetup<O> {
@@ -188,20 +176,14 @@ pub fn rows() -> Result<Vec<Row>, String> {
             };
             let two_phase = ProtocolSetup {
                 node_count: 4,
-                options: twophase::Options {
-                    coordinator: Some(NodeId(4)),
-                    ..Default::default()
-                },
+                options: twophase::Options { coordinator: Some(NodeId(4)), ..Default::default() },
                 prepare_message: "Prepare",
                 pre_commit_message: None,
                 decision_message: "Decision",
             };
             let replicated = ProtocolSetup {
                 node_count: 6,
-                options: replicated::Options {
-                    replicas: Some(3),
-                    ..Default::default()
-                },
+                options: replicated::Options { replicas: Some(3), ..Default::default() },
                 prepare_message: two_phase.prepare_message,
                 pre_commit_message: None,
                 decision_message: two_phase.decision_message,
@@ -213,11 +195,7 @@ pub fn rows() -> Result<Vec<Row>, String> {
                 run_trial::<OverRaft>(&replicated, step, is_partitioned),
             ];
             let [a, b, c, d] = cells;
-            rows.push(Row {
-                step,
-                partition: is_partitioned,
-                cells: [a?, b?, c?, d?],
-            });
+            rows.push(Row { step, partition: is_partitioned, cells: [a?, b?, c?, d?] });
         }
     }
     Ok(rows)
@@ -309,11 +287,7 @@ where
     trial.restart_coordinator()?;
     trial.run_until(killed_at + WATCHED * 2)?;
     let ending = trial.final_state(lock_holder_count)?;
-    Ok(Some(Cell {
-        ending,
-        blocked: blocked_time,
-        locks: lock_holder_count,
-    }))
+    Ok(Some(Cell { ending, blocked: blocked_time, locks: lock_holder_count }))
 }
 
 const fn index_of(node: NodeId) -> usize {
@@ -337,11 +311,7 @@ where
             Some(setup.decision_message),
         ];
         let kind_and_sent_count = |kind: &'static str| (kind, self.world.sent_of(kind));
-        self.sent_before = message_kinds
-            .into_iter()
-            .flatten()
-            .map(kind_and_sent_count)
-            .collect();
+        self.sent_before = message_kinds.into_iter().flatten().map(kind_and_sent_count).collect();
         Ok(())
     }
 
@@ -450,17 +420,11 @@ where
                     }
                     Event::Commit { transaction, .. } => {
                         self.outcomes.entry(node).or_insert((now, Outcome::Commit));
-                        Request::Done {
-                            transaction,
-                            kept: outcome_storage,
-                        }
+                        Request::Done { transaction, kept: outcome_storage }
                     }
                     Event::Abort { transaction } => {
                         self.outcomes.entry(node).or_insert((now, Outcome::Abort));
-                        Request::Done {
-                            transaction,
-                            kept: outcome_storage,
-                        }
+                        Request::Done { transaction, kept: outcome_storage }
                     }
                     _ => continue,
                 };
@@ -497,10 +461,7 @@ where
 
     /// How many participants have voted and do not know the outcome.
     fn in_doubt_count(&self) -> usize {
-        let in_doubt = self
-            .voted_at
-            .keys()
-            .filter(|node| !self.outcomes.contains_key(node));
+        let in_doubt = self.voted_at.keys().filter(|node| !self.outcomes.contains_key(node));
         in_doubt.count()
     }
 
@@ -513,10 +474,7 @@ where
             return Ok(Ending::Diverged);
         }
         if self.in_doubt_count() > 0 {
-            return Err(format!(
-                "{}: still blocked after every fault was healed",
-                A::NAME
-            ));
+            return Err(format!("{}: still blocked after every fault was healed", A::NAME));
         }
         Ok(match lock_holder_count {
             0 => Ending::Ended(first_outcome),

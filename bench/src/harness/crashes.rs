@@ -71,11 +71,7 @@ impl<A: Algorithm> Cluster<A> {
         for node_index in 0..usize::from(node_count) {
             world.start(node_index).map_err(|e| e.to_string())?;
         }
-        let mut cluster = Self {
-            world,
-            node_count,
-            calls_sent: 0,
-        };
+        let mut cluster = Self { world, node_count, calls_sent: 0 };
         cluster.run_for(SETTLE_TIME)?;
         Ok(cluster)
     }
@@ -87,11 +83,7 @@ impl<A: Algorithm> Cluster<A> {
             .next();
         let other_nodes = (1..=self.node_count).map(NodeId);
         let other_nodes = other_nodes.filter(|node| Some(*node) != leader);
-        for node in leader
-            .into_iter()
-            .chain(other_nodes)
-            .take(crash_count.into())
-        {
+        for node in leader.into_iter().chain(other_nodes).take(crash_count.into()) {
             self.world.crash(index_of(node), None);
         }
     }
@@ -119,12 +111,8 @@ impl<A: Algorithm> Cluster<A> {
     fn call(&mut self, client: &Client) -> Result<Option<Answer>, String> {
         self.calls_sent += 1;
         let id = CallId(self.calls_sent);
-        let call = Call {
-            id,
-            client: client.id(),
-            sequence: client.sequence(),
-            body: client.body(),
-        };
+        let call =
+            Call { id, client: client.id(), sequence: client.sequence(), body: client.body() };
         let call_result = self.world.call(index_of(client.home()), call);
         if !call_result.map_err(|e| e.to_string())? {
             return Ok(None);

@@ -113,10 +113,8 @@ impl Election {
         world: &World<Raft>,
         excluded_leader: Option<NodeId>,
     ) -> Option<NodeId> {
-        let mut known_leaders = self
-            .live_nodes()
-            .filter_map(|node| world.protocol(node))
-            .map(Raft::leader);
+        let mut known_leaders =
+            self.live_nodes().filter_map(|node| world.protocol(node)).map(Raft::leader);
         let first_leader = known_leaders.next()??;
         (Some(first_leader) != excluded_leader
             && known_leaders.all(|leader| leader == Some(first_leader)))
@@ -150,23 +148,16 @@ impl Election {
         let last_heartbeat_at = world.now();
         let survivors = self.live_nodes().filter(|node| *node != leader);
         let lagging_nodes: Vec<_> = survivors.take(self.ineligible.into()).collect();
-        lagging_nodes
-            .iter()
-            .for_each(|node| world.cut(leader, *node));
+        lagging_nodes.iter().for_each(|node| world.cut(leader, *node));
         let mut commands = Commands::default();
         commands.push(b"newest");
         let token = None;
         let appends_before = world.sent_of("Append");
         world
-            .input(
-                index_of(leader),
-                Input::Request(Request::Propose { token, commands }),
-            )
+            .input(index_of(leader), Input::Request(Request::Propose { token, commands }))
             .map_err(|e| e.to_string())?;
         run_until(world, |world| world.sent_of("Append") > appends_before)?;
-        lagging_nodes
-            .iter()
-            .for_each(|node| world.mend(leader, *node));
+        lagging_nodes.iter().for_each(|node| world.mend(leader, *node));
         let next_heartbeat_at = last_heartbeat_at + self.heartbeat_interval();
         run_until_time(world, next_heartbeat_at)?;
         Ok(next_heartbeat_at)
@@ -186,9 +177,7 @@ fn run_until_time(world: &mut World<Raft>, deadline: Time) -> Result<(), String>
 /// Runs until a heartbeat is sent.
 fn run_until_heartbeat(world: &mut World<Raft>) -> Result<(), String> {
     let heartbeats_before = world.sent_of("Heartbeat");
-    run_until(world, |world| {
-        world.sent_of("Heartbeat") > heartbeats_before
-    })
+    run_until(world, |world| world.sent_of("Heartbeat") > heartbeats_before)
 }
 
 fn run_until(
@@ -198,9 +187,7 @@ fn run_until(
     let deadline = world.now() + EVENT_TIMEOUT;
     while !is_done(world) {
         if world.next().is_none_or(|next| next > deadline) {
-            return Err(format!(
-                "nothing happens within {EVENT_TIMEOUT:?} of virtual time"
-            ));
+            return Err(format!("nothing happens within {EVENT_TIMEOUT:?} of virtual time"));
         }
         world.step().map_err(|e| e.to_string())?;
     }
@@ -273,15 +260,10 @@ pub fn splits(
     // A winner announces itself one delay later, and no node campaigns again before that.
     let deadline = Time::ZERO + min_timeout + timeout_spread + delay * 3;
     run_until_time(&mut world, deadline)?;
-    let has_elected_leader = world.take_told().into_iter().any(|(_, event)| {
-        matches!(
-            event,
-            Event::LeaderChanged {
-                leader: Some(_),
-                ..
-            }
-        )
-    });
+    let has_elected_leader = world
+        .take_told()
+        .into_iter()
+        .any(|(_, event)| matches!(event, Event::LeaderChanged { leader: Some(_), .. }));
     Ok(!has_elected_leader)
 }
 
@@ -309,9 +291,7 @@ mod tests {
     #[test]
     fn a_wider_range_of_timeouts_splits_fewer_votes() {
         let count_splits = |delay_fraction| {
-            (0..400)
-                .filter(|seed| splits(5, 4, delay_fraction, *seed).unwrap())
-                .count()
+            (0..400).filter(|seed| splits(5, 4, delay_fraction, *seed).unwrap()).count()
         };
         let (wide_range_splits, narrow_range_splits) = (count_splits(0.1), count_splits(0.3));
         assert!(

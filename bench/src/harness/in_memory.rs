@@ -46,10 +46,7 @@ struct Inbox<A: Algorithm> {
 
 impl<A: Algorithm> Inbox<A> {
     const fn with_inputs(other_inputs: Vec<Input<A>>) -> Self {
-        Self {
-            messages: Vec::new(),
-            other_inputs,
-        }
+        Self { messages: Vec::new(), other_inputs }
     }
 
     const fn is_empty(&self) -> bool {
@@ -91,10 +88,7 @@ impl<A: Algorithm, L: Load<A>> InMemory<A, L> {
         let mut cluster = Self {
             nodes: members.iter().map(start_node).collect::<Result<_, _>>()?,
             world: World {
-                inboxes: members
-                    .iter()
-                    .map(|_| Inbox::with_inputs(vec![Input::Start]))
-                    .collect(),
+                inboxes: members.iter().map(|_| Inbox::with_inputs(vec![Input::Start])).collect(),
                 decided_counts: vec![0; members.count()],
                 load: L::new(node_count),
             },
@@ -112,23 +106,13 @@ impl<A: Algorithm, L: Load<A>> InMemory<A, L> {
     /// # Panics
     /// If the cluster gets stuck, which is a protocol bug.
     pub fn decide(&mut self, count: usize) {
-        let World {
-            inboxes,
-            load,
-            decided_counts,
-        } = &mut self.world;
+        let World { inboxes, load, decided_counts } = &mut self.world;
         let target_decided_count = decided_counts[0] + count as u64;
         load.propose(count, &mut |node, request| {
-            hot_vec::push(
-                &mut inboxes[index_of(node)].other_inputs,
-                Input::Request(request),
-            );
+            hot_vec::push(&mut inboxes[index_of(node)].other_inputs, Input::Request(request));
         });
         self.run_until(|world| {
-            world
-                .decided_counts
-                .iter()
-                .all(|count| *count == target_decided_count)
+            world.decided_counts.iter().all(|count| *count == target_decided_count)
         });
     }
 
@@ -148,11 +132,7 @@ impl<A: Algorithm, L: Load<A>> InMemory<A, L> {
                 break;
             }
         }
-        panic!(
-            "{} is stuck: decided {:?}",
-            A::NAME,
-            self.world.decided_counts
-        );
+        panic!("{} is stuck: decided {:?}", A::NAME, self.world.decided_counts);
     }
 
     /// Runs one batch at every node that has inputs. Returns whether there was any.
@@ -194,8 +174,7 @@ impl<A: Algorithm, L: Load<A>> InMemory<A, L> {
 impl<A: Algorithm> Node<A> {
     fn run_batch<L: Load<A>>(&mut self, now: Time, inbox: &mut Inbox<A>, world: &mut World<A, L>) {
         if let Some(lsn) = self.durable_lsn.take() {
-            self.protocol
-                .handle(now, Input::Durable(lsn), &mut self.effects);
+            self.protocol.handle(now, Input::Durable(lsn), &mut self.effects);
         }
         for (from, message) in inbox.messages.drain(..) {
             let input = Input::Receive { from, message };
@@ -205,10 +184,7 @@ impl<A: Algorithm> Node<A> {
             self.protocol.handle(now, input, &mut self.effects);
         }
         self.protocol.flush(now, &mut self.effects);
-        let mut outlet = InboxOutlet {
-            from: self.id,
-            world,
-        };
+        let mut outlet = InboxOutlet { from: self.id, world };
         if self.effects.has_records() {
             // There is no real disk: records are dropped and count as durable, so nothing waits for
             // them.
@@ -238,11 +214,7 @@ impl<A: Algorithm, L: Load<A>> Outlet<A::Message, A::Event> for InboxOutlet<'_, 
 
     #[inline]
     fn event(&mut self, event: A::Event) {
-        let World {
-            inboxes,
-            decided_counts,
-            load,
-        } = &mut *self.world;
+        let World { inboxes, decided_counts, load } = &mut *self.world;
         let inbox = &mut inboxes[index_of(self.from)];
         let mut submit = |request| hot_vec::push(&mut inbox.other_inputs, Input::Request(request));
         decided_counts[index_of(self.from)] += load.told(self.from, event, &mut submit);

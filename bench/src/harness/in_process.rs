@@ -76,13 +76,9 @@ impl<A: Runnable> InProcess<A> {
             0 | 1 => Threads::One,
             _ => Threads::Two,
         };
-        Self::with_service(
-            node_count,
-            client_count,
-            threads,
-            options,
-            |members, node, boot| Box::new(A::service(options, members, node, boot)),
-        )
+        Self::with_service(node_count, client_count, threads, options, |members, node, boot| {
+            Box::new(A::service(options, members, node, boot))
+        })
     }
 
     /// Like [`new`](Self::new), with these threads and a custom service, which receives the same
@@ -141,8 +137,7 @@ impl<A: Runnable> InProcess<A> {
             let handle = self.nodes[leader_index].handle();
             // The request is rejected if leadership has moved meanwhile; the next iteration asks
             // the new leader.
-            self.main_runtime
-                .block_on(handle.manage(Manage::Transfer(Some(FIRST_NODE))));
+            self.main_runtime.block_on(handle.manage(Manage::Transfer(Some(FIRST_NODE))));
             self.run(1);
         }
     }
@@ -203,16 +198,9 @@ impl<A: Runnable> InProcess<A> {
         W: Fn(Arc<[Handle]>, Client) -> F,
         F: Future<Output = Client> + Send + 'static,
     {
-        let handles: Arc<[Handle]> = self
-            .nodes
-            .iter()
-            .map(|node| node.handle().clone())
-            .collect();
-        let client_futures: Vec<F> = self
-            .clients
-            .drain(..)
-            .map(|client| run_client(Arc::clone(&handles), client))
-            .collect();
+        let handles: Arc<[Handle]> = self.nodes.iter().map(|node| node.handle().clone()).collect();
+        let client_futures: Vec<F> =
+            self.clients.drain(..).map(|client| run_client(Arc::clone(&handles), client)).collect();
         let (elapsed, clients) = self.main_runtime.block_on(async {
             let start = Instant::now();
             let mut tasks = JoinSet::new();
@@ -239,10 +227,7 @@ async fn call_until_final(
 ) -> Answer {
     loop {
         let node = &nodes[usize::from(client.home().0) - 1];
-        match node
-            .call(client.id(), client.sequence(), encode_body(client))
-            .await
-        {
+        match node.call(client.id(), client.sequence(), encode_body(client)).await {
             Answer::Refused(refusal) if client.retries(refusal) => {
                 tokio::time::sleep(RETRY_DELAY).await
             }

@@ -48,18 +48,13 @@ where
     P: Protocol<Request = register::Request, Event = register::Event>,
 {
     fn new(_node_count: u16) -> Self {
-        Self {
-            keys: Vec::new(),
-            payload: [7; PAYLOAD_BYTES],
-            token: 0,
-        }
+        Self { keys: Vec::new(), payload: [7; PAYLOAD_BYTES], token: 0 }
     }
 
     fn propose(&mut self, count: usize, submit: &mut impl FnMut(NodeId, P::Request)) {
         while self.keys.len() < count {
             let key_number = self.keys.len() as u64;
-            self.keys
-                .push((crate::app::kv::key(key_number), register::Version::ZERO));
+            self.keys.push((crate::app::kv::key(key_number), register::Version::ZERO));
         }
         for (key, version) in &mut self.keys[..count] {
             *version = version.next();
@@ -67,10 +62,7 @@ where
             self.payload[..8].copy_from_slice(&self.token.to_le_bytes());
             let request = register::Request::Propose {
                 token: Token(self.token),
-                instance: register::Instance {
-                    key: key.clone(),
-                    version: *version,
-                },
+                instance: register::Instance { key: key.clone(), version: *version },
                 value: Bytes::copy_from_slice(&self.payload),
             };
             submit(NodeId(1), request);
@@ -116,10 +108,9 @@ struct LogNode {
 /// Counts the load's commands in a run. Visits each command, as applying would.
 fn count_commands(entries: &Run) -> u64 {
     match entries.kind() {
-        EntryKind::Command => entries
-            .iter()
-            .filter(|command| command.len() == PAYLOAD_BYTES)
-            .count() as u64,
+        EntryKind::Command => {
+            entries.iter().filter(|command| command.len() == PAYLOAD_BYTES).count() as u64
+        }
         EntryKind::Noop | EntryKind::Membership => 0,
     }
 }
@@ -177,13 +168,7 @@ where
             self.payload[..8].copy_from_slice(&self.proposed_count.to_le_bytes());
             commands.push(&self.payload);
         }
-        submit(
-            leader,
-            replicated_log::Request::Propose {
-                token: None,
-                commands,
-            },
-        );
+        submit(leader, replicated_log::Request::Propose { token: None, commands });
     }
 
     fn is_answer(event: &P::Event) -> bool {
@@ -231,26 +216,15 @@ where
     P: Protocol<Request = atomic_commit::Request, Event = atomic_commit::Event>,
 {
     fn new(node_count: u16) -> Self {
-        Self {
-            node_count,
-            work: Bytes::from_static(&[7; PAYLOAD_BYTES]),
-            token: 0,
-        }
+        Self { node_count, work: Bytes::from_static(&[7; PAYLOAD_BYTES]), token: 0 }
     }
 
     fn propose(&mut self, count: usize, submit: &mut impl FnMut(NodeId, P::Request)) {
         for _ in 0..count {
             self.token += 1;
-            let work = (1..=self.node_count)
-                .map(|node| (NodeId(node), self.work.clone()))
-                .collect();
-            submit(
-                NodeId(1),
-                atomic_commit::Request::Begin {
-                    token: Token(self.token),
-                    work,
-                },
-            );
+            let work =
+                (1..=self.node_count).map(|node| (NodeId(node), self.work.clone())).collect();
+            submit(NodeId(1), atomic_commit::Request::Begin { token: Token(self.token), work });
         }
     }
 
@@ -270,10 +244,7 @@ where
                 // The participant has its own storage, so the log may forget the transaction
                 // immediately.
                 let outcome_storage = atomic_commit::Kept::Resource;
-                submit(atomic_commit::Request::Done {
-                    transaction,
-                    kept: outcome_storage,
-                });
+                submit(atomic_commit::Request::Done { transaction, kept: outcome_storage });
                 1
             }
             atomic_commit::Event::Abort { transaction } => {

@@ -45,11 +45,8 @@ pub trait Locking: Algorithm {
 
 impl Locking for TwoPhase {
     fn locking(policy: LockPolicy) -> Self::Options {
-        let mut options = Self::Options {
-            resend: VOTE_TIMEOUT,
-            vote_rounds: 1,
-            ..Self::Options::default()
-        };
+        let mut options =
+            Self::Options { resend: VOTE_TIMEOUT, vote_rounds: 1, ..Self::Options::default() };
         options.service.policy = policy;
         options
     }
@@ -57,10 +54,7 @@ impl Locking for TwoPhase {
 
 impl Locking for ThreePhase {
     fn locking(policy: LockPolicy) -> Self::Options {
-        let mut options = Self::Options {
-            votes: VOTE_TIMEOUT * 3 / 2,
-            ..Self::Options::default()
-        };
+        let mut options = Self::Options { votes: VOTE_TIMEOUT * 3 / 2, ..Self::Options::default() };
         options.service.policy = policy;
         options
     }
@@ -120,9 +114,7 @@ pub struct Contended<A: Locking> {
 
 impl<A: Locking> std::fmt::Debug for Contended<A> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Contended")
-            .field("transfers", &self.transfer_count)
-            .finish_non_exhaustive()
+        f.debug_struct("Contended").field("transfers", &self.transfer_count).finish_non_exhaustive()
     }
 }
 
@@ -195,19 +187,11 @@ impl<A: Locking> Contended<A> {
             to_account = self.keys.draw(&mut self.rng);
         }
         self.transfer_count += 1;
-        let update = |node, account, delta| Update {
-            node: NodeId(node),
-            account,
-            delta,
-        };
+        let update = |node, account, delta| Update { node: NodeId(node), account, delta };
         let updates = (1..=PARTICIPANTS)
             .flat_map(|node| [update(node, from_account, -1), update(node, to_account, 1)])
             .collect();
-        Operation::Transfer {
-            age: self.transfer_count,
-            updates,
-            note: bytes::Bytes::new(),
-        }
+        Operation::Transfer { age: self.transfer_count, updates, note: bytes::Bytes::new() }
     }
 
     fn schedule_retry(&mut self, client: u64) {
@@ -258,14 +242,8 @@ mod tests {
             let (uniform_goodput, skewed_goodput) =
                 (goodput::<A>(policy, 0.0), goodput::<A>(policy, 1.2));
             println!("{} {name}: {uniform_goodput:?} {skewed_goodput:?}", A::NAME);
-            assert!(
-                uniform_goodput.a_second() > 2.0 * skewed_goodput.a_second(),
-                "{name}"
-            );
-            assert!(
-                uniform_goodput.abort_share() < skewed_goodput.abort_share(),
-                "{name}"
-            );
+            assert!(uniform_goodput.a_second() > 2.0 * skewed_goodput.a_second(), "{name}");
+            assert!(uniform_goodput.abort_share() < skewed_goodput.abort_share(), "{name}");
         }
     }
 
@@ -284,22 +262,14 @@ mod tests {
         };
         let total_goodput = (1..=10).map(initial_goodput).reduce(Goodput::and).unwrap();
         let rate_per_client = total_goodput.a_second() / CLIENTS as f64;
-        assert!(
-            rate_per_client * (4 * DELAY).as_secs_f64() > 1.0,
-            "{total_goodput:?}"
-        );
+        assert!(rate_per_client * (4 * DELAY).as_secs_f64() > 1.0, "{total_goodput:?}");
     }
 
     #[test]
     fn a_third_phase_holds_locks_longer() {
         let policy = LockPolicy::NoWait;
-        let (two_phase, three_phase) = (
-            goodput::<TwoPhase>(policy, 0.9),
-            goodput::<ThreePhase>(policy, 0.9),
-        );
-        assert!(
-            two_phase.a_second() > three_phase.a_second(),
-            "{two_phase:?} {three_phase:?}"
-        );
+        let (two_phase, three_phase) =
+            (goodput::<TwoPhase>(policy, 0.9), goodput::<ThreePhase>(policy, 0.9));
+        assert!(two_phase.a_second() > three_phase.a_second(), "{two_phase:?} {three_phase:?}");
     }
 }

@@ -85,27 +85,16 @@ where
     let node_ids: Vec<NodeId> = (1..=node_count as u16).map(NodeId).collect();
     let is_leader = |node: &&NodeId| world.protocol(**node).and_then(A::leader) == Some(**node);
     let leader = *node_ids.iter().find(is_leader).ok_or("nobody leads")?;
-    let hub = *node_ids
-        .iter()
-        .find(|node| **node != leader)
-        .ok_or("one node")?;
-    let spokes: Vec<NodeId> = node_ids
-        .iter()
-        .copied()
-        .filter(|node| *node != hub)
-        .collect();
+    let hub = *node_ids.iter().find(|node| **node != leader).ok_or("one node")?;
+    let spokes: Vec<NodeId> = node_ids.iter().copied().filter(|node| *node != hub).collect();
     if shape == Shape::Constrained {
         isolate(&mut world, hub, &spokes);
         run_with_proposals(&mut world, &node_ids, Duration::from_millis(50), "missed")?;
-        spokes
-            .iter()
-            .for_each(|spoke| reconnect(&mut world, hub, *spoke));
+        spokes.iter().for_each(|spoke| reconnect(&mut world, hub, *spoke));
         disconnect(&mut world, hub, leader);
     }
     for (index, a) in spokes.iter().enumerate() {
-        spokes[index + 1..]
-            .iter()
-            .for_each(|b| disconnect(&mut world, *a, *b));
+        spokes[index + 1..].iter().for_each(|b| disconnect(&mut world, *a, *b));
     }
     run_with_proposals(&mut world, &node_ids, LASTING, "after")
 }
@@ -121,9 +110,7 @@ fn reconnect<A: Algorithm>(world: &mut World<A>, a: NodeId, b: NodeId) {
 }
 
 fn isolate<A: Algorithm>(world: &mut World<A>, node: NodeId, others: &[NodeId]) {
-    others
-        .iter()
-        .for_each(|other| disconnect(world, node, *other));
+    others.iter().for_each(|other| disconnect(world, node, *other));
 }
 
 /// For `duration`, makes every leader propose `command` at the start, after each leader change, and
@@ -138,10 +125,7 @@ where
     A: Algorithm<Request = Request, Event = Event>,
 {
     let start = world.now();
-    let mut verdict = Verdict {
-        progress: None,
-        epochs: 0,
-    };
+    let mut verdict = Verdict { progress: None, epochs: 0 };
     let mut seen_epochs = Vec::new();
     let mut next_proposal_at = start;
     world.take_told();
@@ -155,10 +139,9 @@ where
             let mut has_new_epoch = false;
             for (_, event) in world.take_told() {
                 match event {
-                    Event::LeaderChanged {
-                        epoch,
-                        leader: Some(_),
-                    } if !seen_epochs.contains(&epoch) => {
+                    Event::LeaderChanged { epoch, leader: Some(_) }
+                        if !seen_epochs.contains(&epoch) =>
+                    {
                         seen_epochs.push(epoch);
                         has_new_epoch = true;
                     }
@@ -191,14 +174,10 @@ where
 {
     for node in node_ids {
         if world.protocol(*node).and_then(A::leader) == Some(*node) {
-            let proposal = Request::Propose {
-                token: None,
-                commands: Commands::one(command.as_bytes()),
-            };
+            let proposal =
+                Request::Propose { token: None, commands: Commands::one(command.as_bytes()) };
             let node_index = usize::from(node.0) - 1;
-            world
-                .input(node_index, Input::Request(proposal))
-                .map_err(|e| e.to_string())?;
+            world.input(node_index, Input::Request(proposal)).map_err(|e| e.to_string())?;
         }
     }
     Ok(())

@@ -42,9 +42,7 @@ pub struct Quic<A: Runnable> {
 
 impl<A: Runnable> std::fmt::Debug for Quic<A> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Quic")
-            .field("directory", &self.directory)
-            .finish_non_exhaustive()
+        f.debug_struct("Quic").field("directory", &self.directory).finish_non_exhaustive()
     }
 }
 
@@ -124,10 +122,7 @@ async fn start_nodes<A: Runnable>(
         };
         nodes.push(node::start(settings).await?);
     }
-    let addresses: BTreeMap<_, _> = nodes
-        .iter()
-        .map(|node| (node.id(), node.address()))
-        .collect();
+    let addresses: BTreeMap<_, _> = nodes.iter().map(|node| (node.id(), node.address())).collect();
     for node in &nodes {
         node.set_addresses(addresses.clone());
     }

@@ -63,12 +63,7 @@ impl fmt::Display for Outage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Ends { median, longest } => {
-                write!(
-                    f,
-                    "{} ms, at most {}",
-                    median.as_millis(),
-                    longest.as_millis()
-                )
+                write!(f, "{} ms, at most {}", median.as_millis(), longest.as_millis())
             }
             Self::Lasts { in_doubt } => write!(f, "indefinitely; {in_doubt} in doubt"),
         }
@@ -97,33 +92,20 @@ pub fn rows() -> Result<Vec<Row>, String> {
         measure_writes("writes to one shard", &ShardedTransaction::writing(1))?,
         measure_writes("writes to two shards", &ShardedTransaction::writing(2))?,
         measure_writes("writes to three shards", &ShardedTransaction::writing(3))?,
-        measure_writes(
-            "two-phase commit of two machines, not replicated",
-            &PlainTwoPhase,
-        )?,
+        measure_writes("two-phase commit of two machines, not replicated", &PlainTwoPhase)?,
         measure_reads("reads of one shard", 1)?,
         measure_reads("reads of two shards", 2)?,
     ])
 }
 
 fn measure_writes(name: &'static str, subject: &impl Subject) -> Result<Row, String> {
-    Ok(Row {
-        name,
-        cost: trial::cost(subject)?,
-        outage: Some(measure_outage(subject)?),
-    })
+    Ok(Row { name, cost: trial::cost(subject)?, outage: Some(measure_outage(subject)?) })
 }
 
 fn measure_reads(name: &'static str, shard_count: u16) -> Result<Row, String> {
-    let subject = ShardedTransaction {
-        is_read_only: true,
-        ..ShardedTransaction::writing(shard_count)
-    };
-    Ok(Row {
-        name,
-        cost: trial::cost(&subject)?,
-        outage: None,
-    })
+    let subject =
+        ShardedTransaction { is_read_only: true, ..ShardedTransaction::writing(shard_count) };
+    Ok(Row { name, cost: trial::cost(&subject)?, outage: None })
 }
 
 /// The row of the [cost sheet](cost::markdown) for a transaction over two shards, each with a
@@ -132,10 +114,7 @@ fn measure_reads(name: &'static str, shard_count: u16) -> Result<Row, String> {
 /// # Errors
 /// As [`rows`].
 pub(crate) fn sheet_row(node_count: u16) -> Result<cost::Row, String> {
-    let subject = ShardedTransaction {
-        node_count,
-        ..ShardedTransaction::writing(2)
-    };
+    let subject = ShardedTransaction { node_count, ..ShardedTransaction::writing(2) };
     let mut survived_crashes = 0;
     let mut trial = Trial::start_stable(&subject, 0)?;
     for victim in 1..node_count {
@@ -197,12 +176,7 @@ pub fn render(rows: &[Row]) -> String {
         "blocked when the coordinator dies",
     ]);
     for Row { name, cost, outage } in rows {
-        let counts = [
-            cost.delays,
-            cost.messages,
-            cost.writes,
-            cost.sequential_writes,
-        ];
+        let counts = [cost.delays, cost.messages, cost.writes, cost.sequential_writes];
         let mut line = vec![(*name).to_owned()];
         line.extend(counts.map(|count| count.to_string()));
         line.push(outage.map_or_else(|| "–".to_owned(), |outage| outage.to_string()));
@@ -301,27 +275,19 @@ impl Subject for ShardedTransaction {
     }
 
     fn quiet_options(&self) -> sharded::Options<Raft, TwoPhase> {
-        sharded::Options {
-            group: rare_heartbeat_options(),
-            ..self.options()
-        }
+        sharded::Options { group: rare_heartbeat_options(), ..self.options() }
     }
 
     fn options(&self) -> sharded::Options<Raft, TwoPhase> {
-        sharded::Options {
-            shards: SHARD_COUNT,
-            ..sharded::Options::default()
-        }
+        sharded::Options { shards: SHARD_COUNT, ..sharded::Options::default() }
     }
 
     fn coordinator(&self, world: &World<OverShards>) -> Option<NodeId> {
         let leader_machine = |shard: usize| {
             world.members().iter().find(|machine| {
                 let status = world.protocol(*machine).map(OverShards::status);
-                let mut hosted_shards = status
-                    .into_iter()
-                    .flatten()
-                    .filter(|shard_status| shard_status.node.is_some());
+                let mut hosted_shards =
+                    status.into_iter().flatten().filter(|shard_status| shard_status.node.is_some());
                 hosted_shards.any(|shard_status| usize::from(shard_status.shard.0) == shard)
             })
         };

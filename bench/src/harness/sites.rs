@@ -42,34 +42,22 @@ where
     let known_leader = world.protocol(node_at_site(0)).and_then(A::leader);
     let initial_leader = known_leader.unwrap_or(node_at_site(leader_site));
     if known_leader != Some(node_at_site(leader_site)) {
-        let request = Request::TransferLeadership {
-            token: Token(1),
-            to: Some(node_at_site(leader_site)),
-        };
+        let request =
+            Request::TransferLeadership { token: Token(1), to: Some(node_at_site(leader_site)) };
         submit(&mut world, initial_leader, request)?;
         settle(&mut world)?;
     }
-    let is_leader = world
-        .protocol(node_at_site(leader_site))
-        .and_then(A::leader)
+    let is_leader = world.protocol(node_at_site(leader_site)).and_then(A::leader)
         == Some(node_at_site(leader_site));
     if !is_leader {
-        return Err(format!(
-            "{} does not lead from {}",
-            A::NAME,
-            SITES[leader_site]
-        ));
+        return Err(format!("{} does not lead from {}", A::NAME, SITES[leader_site]));
     }
     world.take_told();
     let mut commands = Commands::default();
     commands.push(b"command");
     let token = None;
     let started_at = world.now();
-    submit(
-        &mut world,
-        node_at_site(leader_site),
-        Request::Propose { token, commands },
-    )?;
+    submit(&mut world, node_at_site(leader_site), Request::Propose { token, commands })?;
     loop {
         let is_committed = world.take_told().into_iter().any(|(node_id, event)| {
             node_id == node_at_site(leader_site)
@@ -111,14 +99,10 @@ mod tests {
 
     #[test]
     fn a_leader_waits_for_the_second_nearest() {
-        let options = multipaxos::Options {
-            elections: false,
-            ..multipaxos::Options::default()
-        };
+        let options = multipaxos::Options { elections: false, ..multipaxos::Options::default() };
         for (leader_site, name) in SITES.into_iter().enumerate() {
-            let mut round_trips: Vec<_> = (0..SITES.len())
-                .map(|site| round_trip(leader_site, site))
-                .collect();
+            let mut round_trips: Vec<_> =
+                (0..SITES.len()).map(|site| round_trip(leader_site, site)).collect();
             round_trips.sort_unstable();
             let latency = commit_latency::<multipaxos::MultiPaxos>(leader_site, &options).unwrap();
             assert_eq!(latency, round_trips[2], "{name}");

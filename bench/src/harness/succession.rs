@@ -84,9 +84,7 @@ impl Campaign for Raft {
             run_for(world, MESSAGE_DELAY * 10)?;
         }
         let vote_requests_before = world.sent_of("RequestVote");
-        run_until(world, |world| {
-            world.sent_of("RequestVote") > vote_requests_before
-        })
+        run_until(world, |world| world.sent_of("RequestVote") > vote_requests_before)
     }
 }
 
@@ -103,10 +101,8 @@ impl Campaign for MultiPaxos {
         start(world, nodes)?;
         run_for(world, QUIET_PERIOD)?;
         let baseline = (world.now(), world.counts());
-        let transfer_request = Request::TransferLeadership {
-            token: Token::default(),
-            to: Some(nodes[0]),
-        };
+        let transfer_request =
+            Request::TransferLeadership { token: Token::default(), to: Some(nodes[0]) };
         submit(world, nodes[0], transfer_request)?;
         Ok(baseline)
     }
@@ -146,11 +142,7 @@ fn measure_leader_change<A: Campaign>(
     for node in &node_ids {
         world.crash(index_of(*node), Some(Keep::All));
     }
-    let survivors: Vec<_> = node_ids
-        .iter()
-        .copied()
-        .filter(|node| *node != LEADER)
-        .collect();
+    let survivors: Vec<_> = node_ids.iter().copied().filter(|node| *node != LEADER).collect();
     let (started_at, counts_before) = A::campaign(&mut world, &survivors)?;
     let cost_until = |time: Time, counts: Counts| {
         let sent_counts = counts.since(counts_before);
@@ -163,20 +155,13 @@ fn measure_leader_change<A: Campaign>(
     let has_leader = |world: &World<A>| survivors.iter().any(|node| is_leader(world, *node));
     let (time, counts) = run_until(&mut world, has_leader)?;
     if !is_leader(&world, CANDIDATE) {
-        return Ok(Succession {
-            elected: None,
-            repaired: None,
-        });
+        return Ok(Succession { elected: None, repaired: None });
     }
     let election_cost = cost_until(time, counts);
     let last_index = last_and_commit_index(&world, CANDIDATE).0;
-    let (time, counts) = run_until(&mut world, |world| {
-        last_and_commit_index(world, CANDIDATE).1 >= last_index
-    })?;
-    Ok(Succession {
-        elected: Some(election_cost),
-        repaired: Some(cost_until(time, counts)),
-    })
+    let (time, counts) =
+        run_until(&mut world, |world| last_and_commit_index(world, CANDIDATE).1 >= last_index)?;
+    Ok(Succession { elected: Some(election_cost), repaired: Some(cost_until(time, counts)) })
 }
 
 /// Replicates entries to the followers while dropping their acknowledgements.
@@ -217,8 +202,7 @@ fn is_leader<A: Algorithm>(world: &World<A>, node: NodeId) -> bool {
 /// A node's last log index and commit index.
 fn last_and_commit_index<A: Algorithm>(world: &World<A>, node: NodeId) -> (Index, Index) {
     let view = world.protocol(node).and_then(A::view);
-    view.map(|view| (view.last, view.commit))
-        .unwrap_or_default()
+    view.map(|view| (view.last, view.commit)).unwrap_or_default()
 }
 
 fn start<A: Algorithm>(world: &mut World<A>, nodes: &[NodeId]) -> Result<(), String> {
@@ -252,9 +236,7 @@ fn run_until<A: Algorithm>(
     let mut counts_before = world.counts();
     while !is_done(world) {
         if world.next().is_none_or(|next| next > deadline) {
-            return Err(format!(
-                "nothing happens within {EVENT_TIMEOUT:?} of virtual time"
-            ));
+            return Err(format!("nothing happens within {EVENT_TIMEOUT:?} of virtual time"));
         }
         counts_before = world.counts();
         world.step().map_err(|e| e.to_string())?;
@@ -273,10 +255,8 @@ mod tests {
     fn raft_elects_an_up_to_date_node_and_transfers_no_entry() {
         let [without_suffix, with_suffix] =
             [0, SUFFIX_ENTRIES].map(|suffix_entries| raft(suffix_entries, true).unwrap());
-        let (without_suffix, with_suffix) = (
-            without_suffix.elected.unwrap(),
-            with_suffix.elected.unwrap(),
-        );
+        let (without_suffix, with_suffix) =
+            (without_suffix.elected.unwrap(), with_suffix.elected.unwrap());
         assert_eq!((with_suffix.delays, with_suffix.messages), (2, 7));
         // A longer log needs more bytes to encode its last index.
         assert!(

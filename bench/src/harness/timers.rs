@@ -22,11 +22,7 @@ pub(super) struct PendingTimers<T> {
 
 impl<T: Copy + Ord> PendingTimers<T> {
     pub(super) fn seeded(seed: u128) -> Self {
-        Self {
-            changes: Vec::new(),
-            pending_timers: Timers::default(),
-            rng: Pcg64::new(seed, 1),
-        }
+        Self { changes: Vec::new(), pending_timers: Timers::default(), rng: Pcg64::new(seed, 1) }
     }
 
     /// Buffers the changes of a batch at `now`. [`apply_changes`](Self::apply_changes) must be called between two
@@ -47,10 +43,7 @@ impl<T: Copy + Ord> PendingTimers<T> {
 
     fn replace_or_push(&mut self, change: Change<T>) {
         let recent_changes = self.changes.iter_mut().rev().take(4);
-        match recent_changes
-            .into_iter()
-            .find(|(existing, _)| *existing == change.0)
-        {
+        match recent_changes.into_iter().find(|(existing, _)| *existing == change.0) {
             Some(existing) => *existing = change,
             None => self.changes.push(change),
         }
@@ -88,8 +81,7 @@ impl<T: Copy + Ord> PendingTimers<T> {
                     let (min_nanos, max_nanos) = (range.start().as_nanos(), range.end().as_nanos());
                     let delay_nanos = self.rng.random_range(min_nanos..=max_nanos.max(min_nanos));
                     let delay_nanos = u64::try_from(delay_nanos).unwrap_or(u64::MAX);
-                    self.pending_timers
-                        .set(timer, now + Duration::from_nanos(delay_nanos));
+                    self.pending_timers.set(timer, now + Duration::from_nanos(delay_nanos));
                 }
             }
         }
@@ -121,13 +113,8 @@ mod tests {
             let mut timers = PendingTimers::seeded(1);
             for i in 1..=rounds {
                 timers.buffer_changes(
-                    [
-                        (1, fixed_delay(i)),
-                        (2, fixed_delay(i)),
-                        (3, fixed_delay(i)),
-                        (2, None),
-                    ]
-                    .into_iter(),
+                    [(1, fixed_delay(i)), (2, fixed_delay(i)), (3, fixed_delay(i)), (2, None)]
+                        .into_iter(),
                     Time::ZERO,
                 );
             }

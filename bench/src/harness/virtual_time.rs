@@ -31,9 +31,7 @@ pub struct VirtualTime<A: Algorithm, L> {
 
 impl<A: Algorithm, L> std::fmt::Debug for VirtualTime<A, L> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("VirtualTime")
-            .field("now", &self.world.now())
-            .finish_non_exhaustive()
+        f.debug_struct("VirtualTime").field("now", &self.world.now()).finish_non_exhaustive()
     }
 }
 
@@ -56,24 +54,14 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
         options: &A::Options,
         sync_latency: Duration,
     ) -> Result<Self, String> {
-        let laboratory = Laboratory {
-            options: options.clone(),
-            sync: sync_latency,
-            ..Laboratory::default()
-        };
+        let laboratory =
+            Laboratory { options: options.clone(), sync: sync_latency, ..Laboratory::default() };
         Self::start_stable(node_count, laboratory)
     }
 
     fn start_stable(node_count: u16, laboratory: Laboratory<A::Options>) -> Result<Self, String> {
-        let laboratory = Laboratory {
-            nodes: usize::from(node_count),
-            delay: DELAY,
-            ..laboratory
-        };
-        let mut cluster = Self {
-            world: laboratory.world::<A>()?,
-            load: L::new(node_count),
-        };
+        let laboratory = Laboratory { nodes: usize::from(node_count), delay: DELAY, ..laboratory };
+        let mut cluster = Self { world: laboratory.world::<A>()?, load: L::new(node_count) };
         cluster.run_until(SETTLE_TIME, |_, load, _| load.is_ready())?;
         // Election messages must not count towards the first command.
         cluster.run_for(100 * DELAY)?;
@@ -93,19 +81,14 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
         options: &A::Options,
         command_count: u32,
     ) -> Result<Counts, String> {
-        let laboratory = Laboratory {
-            options: options.clone(),
-            gather: DELAY / 10,
-            ..Laboratory::default()
-        };
+        let laboratory =
+            Laboratory { options: options.clone(), gather: DELAY / 10, ..Laboratory::default() };
         let round_trip = 2 * (laboratory.delay + laboratory.gather);
         let mut cluster = Self::start_stable(node_count, laboratory)?;
         let counts_before = cluster.world.counts();
         for _ in 0..command_count {
             let mut requests = Vec::new();
-            cluster
-                .load
-                .propose(1, &mut |node, request| requests.push((node, request)));
+            cluster.load.propose(1, &mut |node, request| requests.push((node, request)));
             cluster.submit(requests, None)?;
             cluster.run_for(round_trip)?;
         }
@@ -134,8 +117,7 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
     pub fn bill(&mut self) -> Result<(Duration, Counts), String> {
         let counts_before = self.world.counts();
         let mut requests = Vec::new();
-        self.load
-            .propose(1, &mut |node, request| requests.push((node, request)));
+        self.load.propose(1, &mut |node, request| requests.push((node, request)));
         let start = self.world.now();
         let proposer = requests.first().map(|(node, _)| *node);
         let mut has_responded = self.submit(requests, proposer)?;
@@ -160,14 +142,10 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
     ) -> Result<bool, String> {
         for (node, request) in requests {
             let node_index = usize::from(node.0) - 1;
-            self.world
-                .input(node_index, Input::Request(request))
-                .map_err(|e| e.to_string())?;
+            self.world.input(node_index, Input::Request(request)).map_err(|e| e.to_string())?;
         }
         let events = self.deliver_events()?;
-        Ok(events
-            .iter()
-            .any(|(node, event)| Some(*node) == proposer && L::is_answer(event)))
+        Ok(events.iter().any(|(node, event)| Some(*node) == proposer && L::is_answer(event)))
     }
 
     /// Delivers events to the applications and their resulting requests to the nodes, until nothing
@@ -181,8 +159,7 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
             }
             for (node, event) in events {
                 let mut requests = Vec::new();
-                self.load
-                    .told(node, event.clone(), &mut |request| requests.push(request));
+                self.load.told(node, event.clone(), &mut |request| requests.push(request));
                 delivered_events.push((node, event));
                 for request in requests {
                     let node_index = usize::from(node.0) - 1;
@@ -207,10 +184,7 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
             }
             let is_past_deadline = self.world.next().is_none_or(|next| next > deadline);
             if is_past_deadline || self.world.step().map_err(|e| e.to_string())? == Step::Idle {
-                return Err(format!(
-                    "{} is not there after {timeout:?} of virtual time",
-                    A::NAME
-                ));
+                return Err(format!("{} is not there after {timeout:?} of virtual time", A::NAME));
             }
         }
     }
@@ -242,23 +216,14 @@ pub struct Policy {
 /// The policies that are compared. The uniform one is wide enough for two or three proposers; the
 /// exponential one works for any number.
 pub const POLICIES: [Policy; 3] = [
-    Policy {
-        name: "none",
-        backoff: Backoff::None,
-    },
+    Policy { name: "none", backoff: Backoff::None },
     Policy {
         name: "uniform",
-        backoff: Backoff::Uniform {
-            low: Duration::ZERO,
-            high: Duration::from_millis(16),
-        },
+        backoff: Backoff::Uniform { low: Duration::ZERO, high: Duration::from_millis(16) },
     },
     Policy {
         name: "exponential",
-        backoff: Backoff::Exponential {
-            base: DELAY,
-            cap: Duration::from_millis(64),
-        },
+        backoff: Backoff::Exponential { base: DELAY, cap: Duration::from_millis(64) },
     },
 ];
 
@@ -305,10 +270,7 @@ pub fn duel_options(backoff: Backoff, give_up: GiveUp) -> Options {
 pub fn duel_request(node: NodeId) -> register::Request {
     register::Request::Propose {
         token: Token(1),
-        instance: register::Instance {
-            key: crate::app::kv::key(0),
-            version: register::Version(1),
-        },
+        instance: register::Instance { key: crate::app::kv::key(0), version: register::Version(1) },
         value: crate::app::kv::key(node.0.into()),
     }
 }
@@ -342,21 +304,13 @@ pub fn staged(
         world.call_at(Time::ZERO + *start, node_index as u64);
     }
     let count_ballots = |world: &World<Paxos>| world.sent_of("Prepare") / (node_count as u64 - 1);
-    while world
-        .next()
-        .is_some_and(|next| next <= Time::ZERO + timeout)
-    {
+    while world.next().is_some_and(|next| next <= Time::ZERO + timeout) {
         if let Step::Called(node_index) = world.step().map_err(|e| e.to_string())? {
             let request = duel_request(NodeId(node_index as u16 + 1));
-            world
-                .input(node_index as usize, Input::Request(request))
-                .map_err(|e| e.to_string())?;
+            world.input(node_index as usize, Input::Request(request)).map_err(|e| e.to_string())?;
         }
         let events = world.take_told();
-        if events
-            .iter()
-            .any(|(_, event)| matches!(event, register::Event::Chosen { .. }))
-        {
+        if events.iter().any(|(_, event)| matches!(event, register::Event::Chosen { .. })) {
             return Ok((Some(world.now().since(Time::ZERO)), count_ballots(&world)));
         }
     }

@@ -80,8 +80,7 @@ impl<C: Caller> Load<C> {
         }
         client.is_open = true;
         for group in 0..self.groups.count() {
-            self.request_once(client, self.now(), group, Sequence(0), Bytes::new())
-                .await;
+            self.request_once(client, self.now(), group, Sequence(0), Bytes::new()).await;
         }
     }
 
@@ -90,9 +89,8 @@ impl<C: Caller> Load<C> {
         let request = client.question();
         let group = self.groups.of(client.number, request.operation.as_ref());
         let started_at = self.now();
-        let (outcome, response) = self
-            .request_with_backoff(client, intended_start, group, &request)
-            .await;
+        let (outcome, response) =
+            self.request_with_backoff(client, intended_start, group, &request).await;
         let ended_at = self.now();
         let has_conflicted = match request.account {
             Some(_) => outcome != Outcome::Done && is_conflict(response.as_ref()),
@@ -101,10 +99,7 @@ impl<C: Caller> Load<C> {
         client.age += u64::from(outcome != Outcome::Aborted && !has_conflicted);
         // A lock conflict is not an outage: the group is serving another transfer.
         if !self.outages.is_empty() && !has_conflicted {
-            let traffic = Traffic {
-                site: self.groups.site_of(client.number),
-                kind: request.kind,
-            };
+            let traffic = Traffic { site: self.groups.site_of(client.number), kind: request.kind };
             for partition in self.groups.proven(group, &request) {
                 self.outages.record(
                     traffic,
@@ -150,9 +145,8 @@ impl<C: Caller> Load<C> {
         loop {
             let sent_at = backs_off.then(|| self.now());
             let body = request.body.clone();
-            let (outcome, response) = self
-                .request_once(client, intended_start, group, client.sequence(), body)
-                .await;
+            let (outcome, response) =
+                self.request_once(client, intended_start, group, client.sequence(), body).await;
             let Some(sent_at) = sent_at else {
                 return (outcome, response);
             };
@@ -165,14 +159,11 @@ impl<C: Caller> Load<C> {
             }
             abort_count += 1;
             self.records.record_retry(client.number, self.now());
-            let pause = client
-                .backoff
-                .retry_delay(abort_count, self.caller.options().round_trip);
+            let pause = client.backoff.retry_delay(abort_count, self.caller.options().round_trip);
             sleep(pause.min(deadline.saturating_sub(self.now()))).await;
             if self.now() >= deadline {
                 // An abort would not count in the latency, which would hide that this client starved.
-                self.refusals
-                    .note(&"the accounts stayed locked until the timeout");
+                self.refusals.note(&"the accounts stayed locked until the timeout");
                 return (Outcome::Failed, response);
             }
         }
@@ -192,13 +183,7 @@ impl<C: Caller> Load<C> {
         if timeout.is_zero() {
             return (Outcome::Timeout, None);
         }
-        let request = Request {
-            group,
-            sequence,
-            body,
-            timeout,
-            deadline,
-        };
+        let request = Request { group, sequence, body, timeout, deadline };
         C::execute(self, client, request).await
     }
 

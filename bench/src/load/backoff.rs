@@ -18,18 +18,13 @@ pub(super) struct Backoff {
 
 impl Backoff {
     pub(super) const fn new(rng: Pcg64) -> Self {
-        Self {
-            rng,
-            fastest_commit: None,
-        }
+        Self { rng, fastest_commit: None }
     }
 
     /// Records the duration of an attempt that committed.
     pub(super) fn on_commit(&mut self, duration: Duration) {
-        self.fastest_commit = Some(
-            self.fastest_commit
-                .map_or(duration, |fastest| fastest.min(duration)),
-        );
+        self.fastest_commit =
+            Some(self.fastest_commit.map_or(duration, |fastest| fastest.min(duration)));
     }
 
     /// The pause after the transaction's abort number `abort_count`: up to 2^`abort_count` round trips.
@@ -107,17 +102,8 @@ mod tests {
                 let mut cluster = self.0.lock().unwrap();
                 cluster.calls_sent += 1;
                 let id = CallId(cluster.calls_sent);
-                let call = Call {
-                    id,
-                    client,
-                    sequence,
-                    body,
-                };
-                cluster
-                    .advance()
-                    .world
-                    .call(usize::from(replica.node.0) - 1, call)
-                    .unwrap();
+                let call = Call { id, client, sequence, body };
+                cluster.advance().world.call(usize::from(replica.node.0) - 1, call).unwrap();
                 id
             };
             loop {
@@ -133,11 +119,7 @@ mod tests {
             client: &mut LoadClient,
             request: Request,
         ) -> (Outcome, Option<Answer>) {
-            let replica = Replica {
-                group: 0,
-                node: NodeId(client.number as u16 + 1),
-                from: None,
-            };
+            let replica = Replica { group: 0, node: NodeId(client.number as u16 + 1), from: None };
             let call = load.caller.call(
                 replica,
                 client.id,
@@ -169,17 +151,10 @@ mod tests {
             world.start(node.into()).unwrap();
         }
         let started_at = Instant::now();
-        let cluster = SimulatedCluster {
-            world,
-            started_at,
-            calls_sent: 0,
-            responses: BTreeMap::new(),
-        };
-        let options = LoadOptions {
-            backoff: has_backoff,
-            round_trip: ROUND_TRIP,
-            ..LoadOptions::default()
-        };
+        let cluster =
+            SimulatedCluster { world, started_at, calls_sent: 0, responses: BTreeMap::new() };
+        let options =
+            LoadOptions { backoff: has_backoff, round_trip: ROUND_TRIP, ..LoadOptions::default() };
         let window = Window {
             warmup: Duration::from_millis(200),
             measured: Duration::from_millis(if has_backoff { 5_000 } else { 200 }),
@@ -188,10 +163,7 @@ mod tests {
         let load = Arc::new(Load {
             nodes: NODE_COUNT,
             contract: Contract::AtomicCommit,
-            workload: Workload {
-                keys: 1,
-                ..Workload::default()
-            },
+            workload: Workload { keys: 1, ..Workload::default() },
             clients: NODE_COUNT.into(),
             rate: None,
             window,
@@ -204,10 +176,7 @@ mod tests {
             backlog: Backlog::default(),
             began: started_at,
         });
-        start(&load, clients(&load).await.unwrap())
-            .unwrap()
-            .join_all()
-            .await;
+        start(&load, clients(&load).await.unwrap()).unwrap().join_all().await;
         let records = Arc::into_inner(load).unwrap().records.close();
         let counts = records.recorder().measured().counts;
         (
@@ -221,14 +190,10 @@ mod tests {
     async fn with_wait_die_coordinators_abort_rarely_and_take_turns() {
         let (mut two_phase_options, mut three_phase_options) =
             <(twophase::Options, threephase::Options)>::default();
-        (
-            two_phase_options.coordinator,
-            two_phase_options.service.policy,
-        ) = (None, LockPolicy::WaitDie);
-        (
-            three_phase_options.coordinator,
-            three_phase_options.service.policy,
-        ) = (None, LockPolicy::WaitDie);
+        (two_phase_options.coordinator, two_phase_options.service.policy) =
+            (None, LockPolicy::WaitDie);
+        (three_phase_options.coordinator, three_phase_options.service.policy) =
+            (None, LockPolicy::WaitDie);
         for (commit_count, abort_count, fairness) in [
             contend::<twophase::TwoPhase>(two_phase_options, true).await,
             contend::<threephase::ThreePhase>(three_phase_options, true).await,
@@ -241,15 +206,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_clients_that_never_pause_livelock() {
-        let options = || twophase::Options {
-            coordinator: None,
-            ..twophase::Options::default()
-        };
+        let options = || twophase::Options { coordinator: None, ..twophase::Options::default() };
         let (commit_count, abort_count, _) = contend::<twophase::TwoPhase>(options(), false).await;
-        assert!(
-            commit_count == 0 && abort_count > 100,
-            "{commit_count}, {abort_count}"
-        );
+        assert!(commit_count == 0 && abort_count > 100, "{commit_count}, {abort_count}");
         let (commit_count, ..) = contend::<twophase::TwoPhase>(options(), true).await;
         assert!(commit_count >= 250, "{commit_count}");
     }

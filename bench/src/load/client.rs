@@ -192,23 +192,14 @@ impl LoadClient {
         shard_count: u16,
     ) -> Question {
         let (account_number, note) = key_number_and_value(operation);
-        let accounts = Accounts {
-            number: account_number,
-            bank_count: self.node_count,
-            shard_count,
-        };
+        let accounts =
+            Accounts { number: account_number, bank_count: self.node_count, shard_count };
         let transaction_id = (u64::from(self.number) << 32) | (self.sequence & u64::from(u32::MAX));
         let (transaction, body) = match kind {
             Kind::Write => accounts.append_transaction(transaction_id, note),
             Kind::Read => accounts.read_transaction(transaction_id),
         };
-        Question {
-            kind,
-            body,
-            operation: None,
-            transaction: Some(transaction),
-            account: None,
-        }
+        Question { kind, body, operation: None, transaction: Some(transaction), account: None }
     }
 
     /// Classifies a response.
@@ -239,13 +230,7 @@ impl<C> Load<C> {
     /// When the workload is invalid.
     pub fn client(&self, client_number: u32) -> Result<LoadClient, WorkloadError> {
         let shard_count = self.groups.shards();
-        LoadClient::new(
-            client_number,
-            self.contract,
-            self.nodes,
-            shard_count,
-            &self.workload,
-        )
+        LoadClient::new(client_number, self.contract, self.nodes, shard_count, &self.workload)
     }
 }
 
@@ -256,9 +241,7 @@ impl<C: Caller> Load<C> {
         client.participants = Participants::new(self.nodes, options.participants);
         if let Some(site) = self.groups.site_of(client_number) {
             let site_count = self.groups.sites().len();
-            client
-                .operations
-                .set_site(&self.workload, site, site_count, options.site_keys);
+            client.operations.set_site(&self.workload, site, site_count, options.site_keys);
         }
         Ok(client)
     }

@@ -42,19 +42,13 @@ struct GroupClient {
 
 impl GroupClient {
     fn new(connection: &Client, group: GroupId) -> Self {
-        Self {
-            client: connection.group(group),
-            nearest_node_client: OnceLock::new(),
-        }
+        Self { client: connection.group(group), nearest_node_client: OnceLock::new() }
     }
 }
 
 fn with_group_clients(connections: &[Client], groups: &[GroupId]) -> Vec<Connection> {
     let group_clients = |connection: &Client| {
-        groups
-            .iter()
-            .map(|group| GroupClient::new(connection, *group))
-            .collect()
+        groups.iter().map(|group| GroupClient::new(connection, *group)).collect()
     };
     connections.iter().map(group_clients).collect()
 }
@@ -78,14 +72,11 @@ impl Connections {
 
     /// Adds the connections of the next site.
     pub fn add_site(&mut self, connections: &[Client], groups: &[GroupId]) {
-        self.site_connections
-            .push(with_group_clients(connections, groups));
+        self.site_connections.push(with_group_clients(connections, groups));
     }
 
     fn connections_at(&self, site: Option<usize>) -> &[Connection] {
-        site.map_or(&self.default_connections, |site| {
-            &self.site_connections[site]
-        })
+        site.map_or(&self.default_connections, |site| &self.site_connections[site])
     }
 
     /// Opens each site's connections to the given node, as many at a time as a node accepts from
@@ -93,10 +84,8 @@ impl Connections {
     pub async fn open(&self, routes: &BTreeSet<(Option<usize>, NodeId)>, timeout: Duration) {
         let mut targets = Vec::new();
         for (site, node) in routes {
-            let connections = self
-                .connections_at(*site)
-                .iter()
-                .filter_map(|group_clients| group_clients.first());
+            let connections =
+                self.connections_at(*site).iter().filter_map(|group_clients| group_clients.first());
             targets.extend(connections.map(|connection| (connection, *node)));
         }
         for batch in targets.chunks(CONCURRENT_CONNECTS) {
@@ -111,10 +100,8 @@ impl Connections {
 
     /// Sets the address of a node.
     pub fn set_address(&self, node: NodeId, address: SocketAddr) {
-        let connections = self
-            .default_connections
-            .iter()
-            .chain(self.site_connections.iter().flatten());
+        let connections =
+            self.default_connections.iter().chain(self.site_connections.iter().flatten());
         // The clients of all groups share their table of addresses.
         for connection in connections.filter_map(|group_clients| group_clients.first()) {
             connection.client.set_address(node, address);
@@ -181,14 +168,10 @@ impl Load<Connections> {
     }
 
     fn group_client(&self, client_number: u32, group: usize) -> &Client {
-        let connections = self
-            .caller
-            .connections_at(self.groups.site_of(client_number));
+        let connections = self.caller.connections_at(self.groups.site_of(client_number));
         let number_at_site = client_number as usize / self.groups.sites().len().max(1);
-        let GroupClient {
-            client,
-            nearest_node_client,
-        } = &connections[number_at_site % connections.len()][group];
+        let GroupClient { client, nearest_node_client } =
+            &connections[number_at_site % connections.len()][group];
         match self.groups.preferred_node(client_number, group) {
             Some(node) => nearest_node_client.get_or_init(|| client.near(node)),
             None => client,
@@ -198,13 +181,7 @@ impl Load<Connections> {
     /// Sends a query without a session, or a command in the client's session, which it opens first
     /// if necessary.
     async fn send(&self, client: &mut LoadClient, request: Request) -> Result<Bytes, SessionError> {
-        let Request {
-            group,
-            sequence,
-            body,
-            mut timeout,
-            deadline,
-        } = request;
+        let Request { group, sequence, body, mut timeout, deadline } = request;
         let group_client = self.group_client(client.number, group);
         if client.kind == Kind::Read && sequence != Sequence(0) {
             return group_client.read(body, timeout).await;

@@ -171,12 +171,8 @@ mod tests {
     #[test]
     fn clients_of_shards_are_spread_over_the_nodes() {
         let groups = Groups::of_shards(4, 3);
-        let preferred_node_of = |client| {
-            groups
-                .preferred_node(client, groups.of(client, None))
-                .unwrap()
-                .0
-        };
+        let preferred_node_of =
+            |client| groups.preferred_node(client, groups.of(client, None)).unwrap().0;
         assert_eq!([0, 1, 2, 3].map(preferred_node_of), [1, 2, 3, 1]);
         assert_eq!((groups.parts(), groups.ids()), (4, vec![GroupId(0); 3]));
     }

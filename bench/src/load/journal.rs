@@ -12,22 +12,14 @@ const WRITE_TAG: u8 = 1;
 const READ_TAG: u8 = 2;
 const EMPTY_READ_TAG: u8 = 3;
 const RETRIED_TAG: u8 = 4;
-const OUTCOMES: [Outcome; 5] = [
-    Outcome::Done,
-    Outcome::Failed,
-    Outcome::Aborted,
-    Outcome::Timeout,
-    Outcome::Unknown,
-];
+const OUTCOMES: [Outcome; 5] =
+    [Outcome::Done, Outcome::Failed, Outcome::Aborted, Outcome::Timeout, Outcome::Unknown];
 
 /// One entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Event {
     /// A free client started an operation late.
-    Late {
-        intended: Duration,
-        lateness: Duration,
-    },
+    Late { intended: Duration, lateness: Duration },
     /// An attempt was aborted, and its operation continues.
     Retried { at: Duration },
     /// An operation ended. `is_empty`: it was a read that found no value.
@@ -37,11 +29,9 @@ pub(super) enum Event {
 /// Appends an event of a client.
 pub(super) fn write(journal: &mut Vec<u8>, client: u32, event: Event) {
     let (tag, times, outcome) = match event {
-        Event::Late { intended, lateness } => (
-            LATE_TAG,
-            [intended, lateness, Duration::ZERO],
-            Outcome::Done,
-        ),
+        Event::Late { intended, lateness } => {
+            (LATE_TAG, [intended, lateness, Duration::ZERO], Outcome::Done)
+        }
         Event::Retried { at } => (RETRIED_TAG, [at; 3], Outcome::Aborted),
         Event::Ended { sample, is_empty } => {
             let tag = match sample.kind {
@@ -49,11 +39,7 @@ pub(super) fn write(journal: &mut Vec<u8>, client: u32, event: Event) {
                 Kind::Read if is_empty => EMPTY_READ_TAG,
                 Kind::Read => READ_TAG,
             };
-            (
-                tag,
-                [sample.intended, sample.started, sample.ended],
-                sample.outcome,
-            )
+            (tag, [sample.intended, sample.started, sample.ended], sample.outcome)
         }
     };
     journal.put_u8(tag);
@@ -77,26 +63,14 @@ pub(super) fn read(journal: &[u8]) -> impl Iterator<Item = Option<(u32, Event)>>
         let outcome = *OUTCOMES.get(usize::from(entry.get_u8()))?;
         let kind = match tag {
             LATE_TAG => {
-                return Some((
-                    client,
-                    Event::Late {
-                        intended,
-                        lateness: started_at,
-                    },
-                ));
+                return Some((client, Event::Late { intended, lateness: started_at }));
             }
             RETRIED_TAG => return Some((client, Event::Retried { at: ended_at })),
             WRITE_TAG => Kind::Write,
             READ_TAG | EMPTY_READ_TAG => Kind::Read,
             _ => return None,
         };
-        let sample = Sample {
-            intended,
-            started: started_at,
-            ended: ended_at,
-            kind,
-            outcome,
-        };
+        let sample = Sample { intended, started: started_at, ended: ended_at, kind, outcome };
         let is_empty = tag == EMPTY_READ_TAG;
         Some((client, Event::Ended { sample, is_empty }))
     })
@@ -113,11 +87,7 @@ mod tests {
     #[test]
     fn a_replayed_journal_gives_the_same_figures() {
         let ms = Duration::from_millis;
-        let window = Window {
-            warmup: ms(10),
-            measured: ms(100),
-            timeout: ms(50),
-        };
+        let window = Window { warmup: ms(10), measured: ms(100), timeout: ms(50) };
         let new_records = || RecordShards::new(window, false, 2).with_sites(2);
         let (local_records, remote_records, replayed_records) =
             (new_records(), new_records().with_journal(), new_records());
@@ -128,19 +98,9 @@ mod tests {
                 records.late(client, intended, ms(1));
                 records.record_retry(client, intended);
                 let kind = [Kind::Read, Kind::Write][client as usize % 2];
-                let begun_operation = Begun {
-                    client,
-                    intended,
-                    started: intended + ms(1),
-                    kind,
-                    operation: None,
-                };
-                records.end(
-                    begun_operation,
-                    intended + ms(5),
-                    OUTCOMES[client as usize % 5],
-                    None,
-                );
+                let begun_operation =
+                    Begun { client, intended, started: intended + ms(1), kind, operation: None };
+                records.end(begun_operation, intended + ms(5), OUTCOMES[client as usize % 5], None);
             }
         }
         let journal = remote_records.take_journal();
@@ -149,11 +109,7 @@ mod tests {
         assert!(new_records().replay(&journal, 9).is_err());
         let [local_figures, replayed_figures] = [local_records, replayed_records].map(|records| {
             let records = records.close();
-            (
-                records.recorder().measured(),
-                records.breakdown().fairness(10),
-                records.retries(),
-            )
+            (records.recorder().measured(), records.breakdown().fairness(10), records.retries())
         });
         assert!(local_figures.0.counts.done > 0 && local_figures.2 == 8);
         assert_eq!(local_figures, replayed_figures);

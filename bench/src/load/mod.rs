@@ -96,9 +96,7 @@ impl Load<Connections> {
     /// Like [`connect`](Self::connect), for some of the sites.
     async fn connect_sites(&self, is_selected: impl Fn(usize) -> bool) {
         // The leaders of the groups are spread over the nodes, starting with node 1.
-        let nodes = (1..=self.groups.nodes())
-            .map(NodeId)
-            .take(self.groups.count());
+        let nodes = (1..=self.groups.nodes()).map(NodeId).take(self.groups.count());
         let mut routes = BTreeSet::new();
         for node in nodes {
             routes.insert((None, node));

@@ -91,9 +91,7 @@ pub async fn read_all<C: Caller>(
     let progress = Arc::new(ReadProgress {
         changed_accounts,
         next_index: AtomicUsize::new(0),
-        shards: (0..load.groups.parts())
-            .map(|_| ShardLiveness::default())
-            .collect(),
+        shards: (0..load.groups.parts()).map(|_| ShardLiveness::default()).collect(),
         timeout,
     });
     let mut readers = JoinSet::new();
@@ -103,24 +101,17 @@ pub async fn read_all<C: Caller>(
         let (load, progress) = (Arc::clone(load), Arc::clone(&progress));
         readers.spawn(async move {
             let mut unread_count = 0;
-            while let Some(account_number) = progress
-                .changed_accounts
-                .get(progress.next_index.fetch_add(1, Relaxed))
+            while let Some(account_number) =
+                progress.changed_accounts.get(progress.next_index.fetch_add(1, Relaxed))
             {
-                unread_count += usize::from(
-                    !load
-                        .read_changed(&mut client, *account_number, &progress)
-                        .await,
-                );
+                unread_count +=
+                    usize::from(!load.read_changed(&mut client, *account_number, &progress).await);
             }
             unread_count
         });
     }
     let unread_count = join_readers(readers, || {
-        on_progress(
-            progress.next_index.load(Relaxed).min(account_count),
-            account_count,
-        )
+        on_progress(progress.next_index.load(Relaxed).min(account_count), account_count)
     })
     .await?;
     Ok((unread_count > 0)
@@ -149,10 +140,8 @@ impl<C: Caller> Load<C> {
             let attempted_at = self.now();
             let request = client.read(account_number);
             let affected_shards = self.groups.proven(0, &request);
-            let mut shards: Vec<_> = affected_shards
-                .iter()
-                .map(|index| &progress.shards[*index])
-                .collect();
+            let mut shards: Vec<_> =
+                affected_shards.iter().map(|index| &progress.shards[*index]).collect();
             if shards.iter().any(|shard| shard.has_timed_out.load(Relaxed)) {
                 return false;
             }
@@ -173,9 +162,8 @@ impl<C: Caller> Load<C> {
             }
             // A shard may have recovered during this attempt. Only if all shards served other reads
             // during two consecutive attempts are these accounts locked permanently.
-            let all_shards_responded = shards
-                .iter()
-                .all(|shard| shard.has_responded_since(attempted_at));
+            let all_shards_responded =
+                shards.iter().all(|shard| shard.has_responded_since(attempted_at));
             let is_locked = mem::replace(&mut failed_while_available, all_shards_responded)
                 && all_shards_responded;
             shards.retain(|shard| !shard.has_responded_since(started_at));
@@ -193,12 +181,10 @@ impl<C: Caller> Load<C> {
     async fn read(&self, client: &mut LoadClient, request: &Question) -> Outcome {
         let group = self.groups.of(client.number, None);
         let (started_at, body) = (self.now(), request.body.clone());
-        let (outcome, response) = self
-            .request_once(client, started_at, group, client.sequence(), body)
-            .await;
+        let (outcome, response) =
+            self.request_once(client, started_at, group, client.sequence(), body).await;
         let times = (started_at, self.now());
-        self.records
-            .transacted(client.number, request, times, outcome, response.as_ref());
+        self.records.transacted(client.number, request, times, outcome, response.as_ref());
         outcome
     }
 }

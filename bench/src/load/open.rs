@@ -34,10 +34,7 @@ impl Backlog {
     #[must_use]
     #[doc(alias = "with_capacity")]
     pub const fn of(capacity: usize) -> Self {
-        Self {
-            capacity,
-            is_exceeded: AtomicBool::new(false),
-        }
+        Self { capacity, is_exceeded: AtomicBool::new(false) }
     }
 
     /// Whether one more operation may wait.
@@ -92,9 +89,7 @@ pub(super) fn start<C: Caller>(
         let mut pools: Vec<Option<SharedPool>> = vec![None; load.groups.sites().len().max(1)];
         for client in open_sessions(&load, clients).await {
             let site = load.groups.site_of(client.number).unwrap_or_default();
-            lock(pools[site].get_or_insert_default())
-                .idle_clients
-                .push(client);
+            lock(pools[site].get_or_insert_default()).idle_clients.push(client);
         }
         // The pacer needs its own thread: the runtime's timers have a resolution of a millisecond,
         // which would dominate the measured latency. Nothing is sent on the channel. It closes when
@@ -148,10 +143,7 @@ fn run_schedule<C: Caller>(
             let mut pool = lock(pool);
             let idle_client = pool.idle_clients.pop();
             if idle_client.is_none() {
-                if !load
-                    .backlog
-                    .has_room(pool.queued_starts.len() * pools.len())
-                {
+                if !load.backlog.has_room(pool.queued_starts.len() * pools.len()) {
                     // Drop the backlog, or the clients would work on it for minutes.
                     pool.queued_starts = VecDeque::new();
                     break;

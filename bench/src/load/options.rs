@@ -27,12 +27,7 @@ pub struct LoadOptions {
 
 impl Default for LoadOptions {
     fn default() -> Self {
-        Self {
-            backoff: true,
-            round_trip: Duration::ZERO,
-            participants: None,
-            site_keys: 0.0,
-        }
+        Self { backoff: true, round_trip: Duration::ZERO, participants: None, site_keys: 0.0 }
     }
 }
 
@@ -49,10 +44,7 @@ impl Participants {
     pub fn new(node_count: u16, participant_count: Option<u16>) -> Self {
         let participant_count =
             participant_count.map_or(node_count, |count| count.max(1).min(node_count));
-        Self {
-            node_count,
-            participant_count,
-        }
+        Self { node_count, participant_count }
     }
 
     /// The amount that one transfer adds to `account` at `node`, or `None` if that node takes no
@@ -60,11 +52,8 @@ impl Participants {
     #[must_use]
     pub fn delta(self, node: NodeId, account: u64) -> Option<i64> {
         let node_count = u64::from(self.node_count);
-        let first_node_index = if self.participant_count == self.node_count {
-            0
-        } else {
-            account % node_count
-        };
+        let first_node_index =
+            if self.participant_count == self.node_count { 0 } else { account % node_count };
         match (u64::from(node.0) + node_count - 1 - first_node_index) % node_count {
             // A single participant has no payee, but must still write.
             0 if self.participant_count > 1 => Some(1 - i64::from(self.participant_count)),
@@ -75,11 +64,7 @@ impl Participants {
     pub(crate) fn transfer(self, account: u64, age: u64, note: Bytes) -> Operation {
         let mut updates = Vec::with_capacity(self.participant_count.into());
         for node in (1..=self.node_count).map(NodeId) {
-            updates.extend(self.delta(node, account).map(|delta| Update {
-                node,
-                account,
-                delta,
-            }));
+            updates.extend(self.delta(node, account).map(|delta| Update { node, account, delta }));
         }
         Operation::Transfer { age, updates, note }
     }

@@ -117,10 +117,7 @@ impl GroupActivity {
             // Threads may report their operations out of order.
             self.clients_waited_until = self.clients_waited_until.min(Some(ended_at));
         }
-        let Some(until) = self
-            .client_recovery_time()
-            .filter(|_| !self.clients_resumed)
-        else {
+        let Some(until) = self.client_recovery_time().filter(|_| !self.clients_resumed) else {
             return;
         };
         if started_at <= until + MAX_CONTINUOUS_WAIT_GAP {
@@ -130,18 +127,15 @@ impl GroupActivity {
     }
 
     fn record_recovery(&mut self, now: Duration) {
-        self.recovered_at = Some(
-            self.recovered_at
-                .map_or(now, |recovered_at| recovered_at.min(now)),
-        );
+        self.recovered_at =
+            Some(self.recovered_at.map_or(now, |recovered_at| recovered_at.min(now)));
     }
 
     fn record_failure(&mut self, started_at: Duration, ended_at: Duration) {
         self.last_failed_start = self.last_failed_start.max(Some(started_at));
         self.last_failed_end = self.last_failed_end.max(Some(ended_at));
         self.first_failed_start = Some(
-            self.first_failed_start
-                .map_or(started_at, |failed_start| failed_start.min(started_at)),
+            self.first_failed_start.map_or(started_at, |failed_start| failed_start.min(started_at)),
         );
     }
 
@@ -151,10 +145,7 @@ impl GroupActivity {
         started_at: Duration,
         ended_at: Duration,
     ) {
-        if fault_times
-            .injected_at
-            .is_some_and(|injected_at| started_at >= injected_at)
-        {
+        if fault_times.injected_at.is_some_and(|injected_at| started_at >= injected_at) {
             self.record_recovery(ended_at);
         }
         let Some(armed_at) = fault_times.armed_at else {
@@ -170,10 +161,7 @@ impl GroupActivity {
         let since = self.last_completed_at.max(armed_at);
         let duration = until.saturating_sub(since);
         if duration > self.longest_outage.lasted {
-            self.candidate_gaps.push(Away {
-                since,
-                lasted: duration,
-            });
+            self.candidate_gaps.push(Away { since, lasted: duration });
         }
         let first_request_at = self
             .first_failed_start
@@ -183,15 +171,11 @@ impl GroupActivity {
             let since = gap.since.max(first_request_at);
             let duration = (gap.since + gap.lasted).saturating_sub(since);
             if duration > self.longest_outage.lasted {
-                self.longest_outage = Away {
-                    since,
-                    lasted: duration,
-                };
+                self.longest_outage = Away { since, lasted: duration };
             }
         }
         let longest_outage = self.longest_outage.lasted;
-        self.candidate_gaps
-            .retain(|gap| gap.lasted > longest_outage);
+        self.candidate_gaps.retain(|gap| gap.lasted > longest_outage);
         self.last_completed_at = self.last_completed_at.max(ended_at);
     }
 }
@@ -202,10 +186,7 @@ impl FaultObservations {
         if traffic == Traffic::WRITES {
             return Some(&self.writes);
         }
-        let (_, groups) = self
-            .other_traffic
-            .iter()
-            .find(|(other, _)| *other == traffic)?;
+        let (_, groups) = self.other_traffic.iter().find(|(other, _)| *other == traffic)?;
         Some(groups)
     }
 
@@ -214,13 +195,9 @@ impl FaultObservations {
             self.has_client_writes = true;
             return &mut self.writes;
         }
-        let index = self
-            .other_traffic
-            .iter()
-            .position(|(other, _)| *other == traffic);
+        let index = self.other_traffic.iter().position(|(other, _)| *other == traffic);
         let index = index.unwrap_or_else(|| {
-            self.other_traffic
-                .push((traffic, vec![GroupActivity::default(); self.writes.len()]));
+            self.other_traffic.push((traffic, vec![GroupActivity::default(); self.writes.len()]));
             self.other_traffic.len() - 1
         });
         &mut self.other_traffic[index].1
@@ -257,15 +234,9 @@ impl FaultObservations {
         group: &GroupActivity,
         writes_recovered_at: Option<Duration>,
     ) -> Option<Away> {
-        let FaultTimes {
-            armed_at,
-            injected_at,
-            next_fault_at,
-        } = self.times;
-        let (since, recovered_at) = (
-            injected_at?,
-            group.client_recovery_time().or(writes_recovered_at),
-        );
+        let FaultTimes { armed_at, injected_at, next_fault_at } = self.times;
+        let (since, recovered_at) =
+            (injected_at?, group.client_recovery_time().or(writes_recovered_at));
         let has_failed_last = group.last_failed_start > Some(group.last_completed_at);
         let is_ongoing = match armed_at {
             None => writes_recovered_at.is_none() && has_failed_last,
@@ -277,13 +248,7 @@ impl FaultObservations {
             return (!is_ongoing).then_some(group.longest_outage);
         }
         let duration = recovered_at?.saturating_sub(since);
-        Some(longer_outage(
-            group.longest_outage,
-            Away {
-                since,
-                lasted: duration,
-            },
-        ))
+        Some(longer_outage(group.longest_outage, Away { since, lasted: duration }))
     }
 
     fn outage(&self, traffic: Traffic) -> Option<Away> {
@@ -295,15 +260,9 @@ impl FaultObservations {
         {
             return None;
         }
-        groups
-            .iter()
-            .zip(&self.writes)
-            .try_fold(Away::default(), |longest, (group, writes)| {
-                Some(longer_outage(
-                    longest,
-                    self.group_outage(group, writes.recovered_at)?,
-                ))
-            })
+        groups.iter().zip(&self.writes).try_fold(Away::default(), |longest, (group, writes)| {
+            Some(longer_outage(longest, self.group_outage(group, writes.recovered_at)?))
+        })
     }
 }
 
@@ -321,16 +280,11 @@ impl Outages {
             has_client_writes: false,
             other_traffic: Vec::new(),
         };
-        Self {
-            fault_count,
-            observations: Mutex::new(vec![observations; fault_count]),
-        }
+        Self { fault_count, observations: Mutex::new(vec![observations; fault_count]) }
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<FaultObservations>> {
-        self.observations
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.observations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether there are no faults.
@@ -417,10 +371,7 @@ impl Outages {
         let observations = &self.lock()[fault_index];
         let write_outage = observations.outage(Traffic::WRITES)?;
         match observations.groups(Traffic::READS) {
-            Some(_) => Some(longer_outage(
-                observations.outage(Traffic::READS)?,
-                write_outage,
-            )),
+            Some(_) => Some(longer_outage(observations.outage(Traffic::READS)?, write_outage)),
             None => Some(write_outage),
         }
     }
@@ -446,10 +397,7 @@ impl Outages {
             Kind::Read => Kind::Write,
             Kind::Write => Kind::Read,
         };
-        let other_outage = observations.outage(Traffic {
-            kind: other_kind,
-            ..traffic
-        });
+        let other_outage = observations.outage(Traffic { kind: other_kind, ..traffic });
         let mut groups = observations.groups(traffic)?.iter();
         let had_no_waiting_client = observations.times.armed_at.is_none()
             && groups.all(|group| group.clients_waited_until.is_none());
@@ -465,9 +413,9 @@ impl Outages {
     pub fn nodes_recovered(&self, fault_index: usize) -> Option<Duration> {
         let FaultObservations { times, writes, .. } = &self.lock()[fault_index];
         let injected_at = times.injected_at.filter(|_| times.armed_at.is_none())?;
-        let recovered_at = writes.iter().try_fold(injected_at, |latest, group| {
-            Some(latest.max(group.recovered_at?))
-        })?;
+        let recovered_at = writes
+            .iter()
+            .try_fold(injected_at, |latest, group| Some(latest.max(group.recovered_at?)))?;
         Some(recovered_at - injected_at)
     }
 
@@ -481,9 +429,7 @@ impl Outages {
 
 /// Records the start of a new fault as the `next_fault_at` of all earlier ones.
 fn mark_next_fault(all_observations: &mut [FaultObservations], now: Duration) {
-    let fault_times = all_observations
-        .iter_mut()
-        .map(|observations| &mut observations.times);
+    let fault_times = all_observations.iter_mut().map(|observations| &mut observations.times);
     for earlier_times in fault_times.filter(|fault_times| fault_times.injected_at.is_some()) {
         earlier_times.next_fault_at.get_or_insert(now);
     }
@@ -572,10 +518,7 @@ mod tests {
         outages.done(0, ms(11), ms(12));
         outages.done(0, ms(13), ms(310));
         outages.done(0, ms(310), ms(320));
-        let gap = Away {
-            since: ms(13),
-            lasted: ms(297),
-        };
+        let gap = Away { since: ms(13), lasted: ms(297) };
         assert_eq!(outages.away(0), Some(gap));
     }
 
@@ -602,11 +545,7 @@ mod tests {
         assert_eq!(outage_duration(&outages, 0), Some(ms(8)));
         // This operation began before the last successful operation.
         outages.undone(1, ms(19), ms(1_019));
-        assert_eq!(
-            outage_duration(&outages, 0),
-            None,
-            "it was given up after that one"
-        );
+        assert_eq!(outage_duration(&outages, 0), None, "it was given up after that one");
     }
 
     #[test]
@@ -662,12 +601,9 @@ mod tests {
         let outages = Outages::new(1, 1);
         let sites = [0, 1, 2].map(|site| Traffic::new(Some(site), Kind::Write));
         outages.struck(0, ms(100));
-        for (site, started_at, ended_at, is_done) in [
-            (0, 101, 115, true),
-            (1, 99, 320, false),
-            (1, 320, 350, true),
-            (2, 99, 1_099, false),
-        ] {
+        for (site, started_at, ended_at, is_done) in
+            [(0, 101, 115, true), (1, 99, 320, false), (1, 320, 350, true), (2, 99, 1_099, false)]
+        {
             outages.record(sites[site], 0, (ms(started_at), ms(ended_at)), is_done);
         }
         let site_outages = sites.map(|site| outages.of_traffic(0, site).map(|gap| gap.lasted));

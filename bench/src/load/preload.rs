@@ -146,19 +146,16 @@ impl<C: Caller> Load<C> {
         let request = client.write_to(key);
         let group = self.groups.of(client.number, request.operation.as_ref());
         let (started_at, body) = (self.now(), request.body.clone());
-        let (outcome, response) = self
-            .request_once(client, started_at, group, client.sequence(), body)
-            .await;
+        let (outcome, response) =
+            self.request_once(client, started_at, group, client.sequence(), body).await;
         // The run's clock starts after the preload.
         let times = (Duration::ZERO, Duration::ZERO);
         // Probes write the key that no client uses, so the checker must not see it.
         if key != UNUSED_KEY && request.transaction.is_some() {
-            self.records
-                .transacted(client.number, &request, times, outcome, response.as_ref());
+            self.records.transacted(client.number, &request, times, outcome, response.as_ref());
         } else if key != UNUSED_KEY {
             let result = response.as_ref().and_then(crate::app::kv::result);
-            self.records
-                .remember(client.number, request.operation, times, outcome, result);
+            self.records.remember(client.number, request.operation, times, outcome, result);
         }
         outcome
     }

@@ -36,11 +36,7 @@ pub async fn probe<C: Caller>(load: Arc<Load<C>>, fault_index: usize) {
             probes.spawn(async move {
                 let started_at = load.now();
                 let group = load.groups.serving(partition);
-                let replica = Replica {
-                    group,
-                    node,
-                    from: None,
-                };
+                let replica = Replica { group, node, from: None };
                 // A short timeout of the clients must not hide that the nodes have recovered.
                 let timeout = load.window.timeout.max(2 * SERVE_TIMEOUT + load.slack);
                 if probe_once(&load, replica, partition, timeout).await {
@@ -64,11 +60,7 @@ pub async fn serves<C: Caller>(load: &Arc<Load<C>>) -> bool {
             let group = load.groups.serving(partition);
             // One node at a time, because their probes would contend.
             for node in (1..=load.groups.nodes()).map(NodeId) {
-                let replica = Replica {
-                    group,
-                    node,
-                    from: None,
-                };
+                let replica = Replica { group, node, from: None };
                 if probe_once(&load, replica, partition, SERVE_TIMEOUT + load.slack).await {
                     return true;
                 }
@@ -76,11 +68,7 @@ pub async fn serves<C: Caller>(load: &Arc<Load<C>>) -> bool {
             false
         });
     }
-    probes
-        .join_all()
-        .await
-        .into_iter()
-        .all(|is_served| is_served)
+    probes.join_all().await.into_iter().all(|is_served| is_served)
 }
 
 /// One operation on a key that no client uses, so that it disturbs no client and is not in the history.
@@ -90,13 +78,7 @@ async fn probe_once<C: Caller>(
     partition: usize,
     timeout: Duration,
 ) -> bool {
-    let workload = Workload {
-        keys: 1,
-        zipf: 0.0,
-        read_ratio: 0.0,
-        payload: 16,
-        seed: 0,
-    };
+    let workload = Workload { keys: 1, zipf: 0.0, read_ratio: 0.0, payload: 16, seed: 0 };
     let shard_count = load.groups.shards();
     let client = LoadClient::new(u32::MAX, load.contract, load.nodes, shard_count, &workload);
     let Ok(mut client) = client else {

@@ -143,13 +143,7 @@ impl ClientRecords {
         let is_empty = is_empty_read(result.as_ref());
         self.record(operation.client, Event::Ended { sample, is_empty });
         let times = (operation.started, ended_at);
-        self.record_in_history(
-            operation.client,
-            operation.operation,
-            times,
-            outcome,
-            result,
-        );
+        self.record_in_history(operation.client, operation.operation, times, outcome, result);
     }
 
     /// Records an event for the figures.
@@ -273,14 +267,12 @@ impl RecordShards {
     /// Records that a client was idle at `intended`, but started the operation late by `lateness`.
     #[doc(alias = "record_lateness")]
     pub fn late(&self, client: u32, intended: Duration, lateness: Duration) {
-        self.shard(client)
-            .record(client, Event::Late { intended, lateness });
+        self.shard(client).record(client, Event::Late { intended, lateness });
     }
 
     /// Records an aborted attempt of an operation that continues.
     pub(super) fn record_retry(&self, client: u32, aborted_at: Duration) {
-        self.shard(client)
-            .record(client, Event::Retried { at: aborted_at });
+        self.shard(client).record(client, Event::Retried { at: aborted_at });
     }
 
     /// Records the end of an operation. `result` is its response, if it completed.
@@ -291,8 +283,7 @@ impl RecordShards {
         outcome: Outcome,
         result: Option<kv::Outcome>,
     ) {
-        self.shard(operation.client)
-            .end(operation, ended_at, outcome, result);
+        self.shard(operation.client).end(operation, ended_at, outcome, result);
     }
 
     /// Records a preload write or a final read, for the checker only.
@@ -305,8 +296,7 @@ impl RecordShards {
         outcome: Outcome,
         result: Option<kv::Outcome>,
     ) {
-        self.shard(client)
-            .record_in_history(client, operation, times, outcome, result);
+        self.shard(client).record_in_history(client, operation, times, outcome, result);
     }
 
     /// Records the outcome of a transfer, for the checker only.
@@ -335,10 +325,7 @@ impl RecordShards {
         };
         let times = (to_checker_time(started_at), to_checker_time(ended_at));
         if let Some(entry) = transaction.entry(times, outcome, response) {
-            self.shard(client)
-                .transactions
-                .get_or_insert_default()
-                .push(entry);
+            self.shard(client).transactions.get_or_insert_default().push(entry);
         }
     }
 
@@ -394,14 +381,7 @@ impl RecordShards {
             merged_records.transfers.done += records.transfers.done;
             merged_records.transfers.open += records.transfers.open;
             for (account, counts) in records.transfers.accounts {
-                add_counts(
-                    merged_records
-                        .transfers
-                        .accounts
-                        .entry(account)
-                        .or_default(),
-                    counts,
-                );
+                add_counts(merged_records.transfers.accounts.entry(account).or_default(), counts);
             }
             merged_records.empty_read_count += records.empty_read_count;
             merged_records.retries += records.retries;
@@ -449,25 +429,18 @@ const MAX_FULL_VALUE_BYTES: usize = 64;
 
 fn shorten_operation(operation: kv::Operation) -> kv::Operation {
     match operation {
-        kv::Operation::Put { key, value } => kv::Operation::Put {
-            key,
-            value: shorten_value(value),
-        },
+        kv::Operation::Put { key, value } => {
+            kv::Operation::Put { key, value: shorten_value(value) }
+        }
         other => other,
     }
 }
 
 fn shorten_result(result: kv::Outcome) -> kv::Outcome {
     match result {
-        kv::Outcome::Value {
-            position,
-            version,
-            value,
-        } => kv::Outcome::Value {
-            position,
-            version,
-            value: shorten_value(value),
-        },
+        kv::Outcome::Value { position, version, value } => {
+            kv::Outcome::Value { position, version, value: shorten_value(value) }
+        }
         other => other,
     }
 }

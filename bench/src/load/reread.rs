@@ -66,12 +66,8 @@ pub async fn read_written<C: Caller>(
     let concurrency = concurrency.min(max_in_flight(load.workload.payload));
     for reader_index in 0..concurrency.min(key_count) {
         let mut client = load.client(FIRST_READER_NUMBER - reader_index as u32)?;
-        let attempt_timeout = load.slack
-            + if client.keeps_session() {
-                LOG_ATTEMPT_TIMEOUT
-            } else {
-                ATTEMPT_TIMEOUT
-            };
+        let attempt_timeout =
+            load.slack + if client.keeps_session() { LOG_ATTEMPT_TIMEOUT } else { ATTEMPT_TIMEOUT };
         client.timeout = Some(attempt_timeout.max(load.window.timeout));
         let (load, progress) = (Arc::clone(load), Arc::clone(&progress));
         readers.spawn(async move {
@@ -121,14 +117,12 @@ impl<C: Caller> Load<C> {
                 progress.group_timed_out[group].store(true, Relaxed);
                 return false;
             }
-            let (outcome, response) = self
-                .request_once(client, started_at, group, client.sequence(), request.body)
-                .await;
+            let (outcome, response) =
+                self.request_once(client, started_at, group, client.sequence(), request.body).await;
             if outcome == Outcome::Done {
                 let result = response.as_ref().and_then(crate::app::kv::result);
                 let times = (started_at, self.now());
-                self.records
-                    .remember(client.number, request.operation, times, outcome, result);
+                self.records.remember(client.number, request.operation, times, outcome, result);
                 return true;
             }
             sleep(RETRY_DELAY).await;

@@ -43,18 +43,13 @@ impl Accounts {
 
     /// The zero-based indexes of the shards that hold these accounts.
     fn shard_indexes(self) -> SortedSet<usize> {
-        self.keys()
-            .map(|key| shard_index(&key, self.shard_count))
-            .collect()
+        self.keys().map(|key| shard_index(&key, self.shard_count)).collect()
     }
 
     /// Returns a transaction that changes all accounts, and its encoded body.
     pub(super) fn append_transaction(self, element: u64, note: Bytes) -> (Transaction, Bytes) {
         let value = Bytes::copy_from_slice(&element.to_le_bytes());
-        let append_steps = self.keys().map(|key| Step::Append {
-            key,
-            value: value.clone(),
-        });
+        let append_steps = self.keys().map(|key| Step::Append { key, value: value.clone() });
         // Put the note on the first account's shard, so that it involves no additional shard.
         let shard = shard_index(&key(self.number, 0), self.shard_count);
         let note_step = Step::Put {
@@ -62,22 +57,14 @@ impl Accounts {
             value: note,
         };
         let steps = append_steps.chain([note_step]).collect();
-        let transaction = Transaction {
-            element,
-            accounts: self,
-            is_read_only: false,
-        };
+        let transaction = Transaction { element, accounts: self, is_read_only: false };
         (transaction, encode(&Operation::Transact { steps }))
     }
 
     /// Returns a transaction that reads all accounts atomically, and its encoded body.
     pub(super) fn read_transaction(self, element: u64) -> (Transaction, Bytes) {
         let keys = self.keys().collect();
-        let transaction = Transaction {
-            element,
-            accounts: self,
-            is_read_only: true,
-        };
+        let transaction = Transaction { element, accounts: self, is_read_only: true };
         (transaction, encode(&Operation::Read { keys }))
     }
 }
@@ -92,9 +79,7 @@ pub(super) fn probe(shard: usize, shard_count: u16) -> Bytes {
 }
 
 fn key(account_number: u64, bank: u16) -> Bytes {
-    [&account_number.to_be_bytes()[..], &bank.to_be_bytes()]
-        .concat()
-        .into()
+    [&account_number.to_be_bytes()[..], &bank.to_be_bytes()].concat().into()
 }
 
 /// A key on this shard that is not an account.
@@ -141,16 +126,11 @@ impl Transaction {
             Outcome::Timeout | Outcome::Unknown if !self.is_read_only => false,
             _ => return None,
         };
-        let Accounts {
-            number, bank_count, ..
-        } = self.accounts;
+        let Accounts { number, bank_count, .. } = self.accounts;
         let accounts = (0..u64::from(bank_count)).map(|bank| number * BANKS_MAX + bank);
         let (appended, read) = match self.is_read_only {
             false => (accounts.collect(), Vec::new()),
-            true => (
-                Vec::new(),
-                accounts.zip(decode_account_lists(response?)?).collect(),
-            ),
+            true => (Vec::new(), accounts.zip(decode_account_lists(response?)?).collect()),
         };
         Some(Entry {
             element: self.element,
@@ -187,11 +167,7 @@ fn decode_account_lists(response: &Answer) -> Option<Vec<Vec<u64>>> {
 mod tests {
     use super::*;
 
-    const ACCOUNTS: Accounts = Accounts {
-        number: 5,
-        bank_count: 3,
-        shard_count: 4,
-    };
+    const ACCOUNTS: Accounts = Accounts { number: 5, bank_count: 3, shard_count: 4 };
 
     #[test]
     fn note_touches_only_the_shards_of_the_accounts() {
@@ -201,10 +177,8 @@ mod tests {
             let Ok(Operation::Transact { steps }) = Operation::decode(body) else {
                 panic!("a change is a transaction")
             };
-            let shards: SortedSet<_> = steps
-                .iter()
-                .map(|step| shard_index(step.key(), 4))
-                .collect();
+            let shards: SortedSet<_> =
+                steps.iter().map(|step| shard_index(step.key(), 4)).collect();
             assert_eq!(steps.len(), 4);
             assert_eq!(shards, accounts.shard_indexes());
         }
@@ -231,10 +205,7 @@ mod tests {
             (timed_out_entry.returned, &timed_out_entry.appended[..]),
             (None, &[160, 161, 162][..])
         );
-        assert_eq!(
-            append_transaction.entry(times, Outcome::Aborted, None),
-            None
-        );
+        assert_eq!(append_transaction.entry(times, Outcome::Aborted, None), None);
         assert_eq!(read_transaction.entry(times, Outcome::Timeout, None), None);
         let item = |value: &[u64]| store::Item {
             version: None,
@@ -244,9 +215,6 @@ mod tests {
         let response = Answer::Done(encode(&store::Outcome::Values { items }));
         let read_entry = read_transaction.entry(times, Outcome::Done, Some(&response));
         let read_accounts = read_entry.expect("the read has a response").read;
-        assert_eq!(
-            read_accounts,
-            [(160, vec![7, 9]), (161, vec![]), (162, vec![7])]
-        );
+        assert_eq!(read_accounts, [(160, vec![7, 9]), (161, vec![]), (162, vec![7])]);
     }
 }

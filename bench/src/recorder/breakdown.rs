@@ -56,9 +56,8 @@ impl Breakdown {
             self.completed_by_client[client] += 1;
             let ms = self.window.clamp(sample.ended).as_millis() as usize;
             self.active_ms[ms / 64] |= 1 << (ms % 64);
-            if let Some(step_count) = self
-                .completed_by_step
-                .get_mut(ms / Self::STEP.as_millis() as usize)
+            if let Some(step_count) =
+                self.completed_by_step.get_mut(ms / Self::STEP.as_millis() as usize)
             {
                 *step_count += 1;
             }
@@ -74,26 +73,15 @@ impl Breakdown {
 
     /// Adds the record of another worker of the same run.
     pub(crate) fn merge(&mut self, other: &Self) {
-        let client_count = self
-            .completed_by_client
-            .len()
-            .max(other.completed_by_client.len());
+        let client_count = self.completed_by_client.len().max(other.completed_by_client.len());
         self.completed_by_client.resize(client_count, 0);
-        for (ours, theirs) in self
-            .completed_by_client
-            .iter_mut()
-            .zip(&other.completed_by_client)
-        {
+        for (ours, theirs) in self.completed_by_client.iter_mut().zip(&other.completed_by_client) {
             *ours += theirs;
         }
         for (ours, theirs) in self.active_ms.iter_mut().zip(&other.active_ms) {
             *ours |= theirs;
         }
-        for (ours, theirs) in self
-            .completed_by_step
-            .iter_mut()
-            .zip(&other.completed_by_step)
-        {
+        for (ours, theirs) in self.completed_by_step.iter_mut().zip(&other.completed_by_step) {
             *ours += theirs;
         }
         for (ours, theirs) in self.sites.iter_mut().zip(&other.sites) {
@@ -189,14 +177,8 @@ mod tests {
     #[test]
     fn a_starved_client_lowers_the_fairness() {
         let two_clients = breakdown_of(0, &[(0, 200, Outcome::Done), (1, 200, Outcome::Done)]);
-        assert_eq!(
-            (two_clients.fairness(2), two_clients.fairness(4)),
-            (Some(1.0), Some(0.5))
-        );
-        assert_eq!(
-            breakdown_of(0, &[(0, 200, Outcome::Timeout)]).fairness(2),
-            None
-        );
+        assert_eq!((two_clients.fairness(2), two_clients.fairness(4)), (Some(1.0), Some(0.5)));
+        assert_eq!(breakdown_of(0, &[(0, 200, Outcome::Timeout)]).fairness(2), None);
     }
 
     #[test]
@@ -207,10 +189,7 @@ mod tests {
         let max_latencies = |site: &Site| {
             [site.latency_us, site.reads_us, site.writes_us].map(|times| Some(times?.max))
         };
-        assert_eq!(
-            max_latencies(&sites[0]),
-            [Some(3_000), Some(3_000), Some(1_000)]
-        );
+        assert_eq!(max_latencies(&sites[0]), [Some(3_000), Some(3_000), Some(1_000)]);
         assert_eq!(max_latencies(&sites[1]), [Some(2_000), None, Some(2_000)]);
     }
 
@@ -218,9 +197,6 @@ mod tests {
     fn progress_shows_an_outage_of_200_ms() {
         let end_times = (100..1_100).filter(|ms| !(220..420).contains(ms));
         let operations: Vec<_> = end_times.map(|ms| (0, ms, Outcome::Done)).collect();
-        assert_eq!(
-            breakdown_of(0, &operations).progress()[..8],
-            [50, 50, 20, 0, 0, 0, 30, 50]
-        );
+        assert_eq!(breakdown_of(0, &operations).progress()[..8], [50, 50, 20, 0, 0, 0, 30, 50]);
     }
 }

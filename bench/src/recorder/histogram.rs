@@ -19,18 +19,11 @@ pub(super) struct LatencyHistogram {
 impl LatencyHistogram {
     /// Sized for times up to `timeout`; grows for longer ones.
     pub(super) fn up_to(timeout: Duration) -> Self {
-        let max_micros = u64::try_from(timeout.as_micros())
-            .unwrap_or(u64::MAX / 2)
-            .max(2);
+        let max_micros = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX / 2).max(2);
         let mut histogram = Histogram::new_with_bounds(1, max_micros, 3)
             .expect("1 to at least 2 at 3 digits is legal");
         histogram.auto(true);
-        Self {
-            histogram,
-            min_ns: u64::MAX,
-            max_ns: 0,
-            sum_ns: 0,
-        }
+        Self { histogram, min_ns: u64::MAX, max_ns: 0, sum_ns: 0 }
     }
 
     pub(super) fn record(&mut self, time: Duration) {

@@ -6,11 +6,7 @@ const fn ms(milliseconds: u64) -> Duration {
     Duration::from_millis(milliseconds)
 }
 
-const WINDOW: Window = Window {
-    warmup: ms(1_000),
-    measured: ms(4_000),
-    timeout: ms(500),
-};
+const WINDOW: Window = Window { warmup: ms(1_000), measured: ms(4_000), timeout: ms(500) };
 
 fn sample(intended_ms: u64, started_ms: u64, ended_ms: u64, outcome: Outcome) -> Sample {
     Sample {
@@ -71,17 +67,11 @@ fn operation_rejected_until_its_deadline_counts_as_the_timeout() {
 fn warm_up_is_not_measured_and_a_drained_tail_is() {
     let started_in_warmup = measure_one(sample(999, 999, 1_100, Outcome::Done));
     assert_eq!(started_in_warmup.counts.done, 0);
-    assert_eq!(
-        started_in_warmup.throughput_ops, 0.25,
-        "it ended within the measured time"
-    );
+    assert_eq!(started_in_warmup.throughput_ops, 0.25, "it ended within the measured time");
     let ended_after_window = measure_one(sample(4_999, 4_999, 5_200, Outcome::Done));
     assert_eq!(ended_after_window.counts.done, 1);
     assert_eq!(ended_after_window.latency.max, 201_000);
-    assert_eq!(
-        ended_after_window.throughput_ops, 0.0,
-        "it ended after the measured time"
-    );
+    assert_eq!(ended_after_window.throughput_ops, 0.0, "it ended after the measured time");
     let started_after_window = measure_one(sample(5_000, 5_000, 5_001, Outcome::Done));
     assert_eq!(started_after_window.counts.done, 0);
 }
@@ -93,12 +83,7 @@ fn the_timeline_has_a_point_for_every_second_and_shows_an_outage() {
         recorder.issue(ms(start_ms));
         recorder.record(&sample(start_ms, start_ms, start_ms + 10, Outcome::Done));
     }
-    let counts: Vec<_> = recorder
-        .measured()
-        .timeline
-        .iter()
-        .map(|p| p.operations)
-        .collect();
+    let counts: Vec<_> = recorder.measured().timeline.iter().map(|p| p.operations).collect();
     assert_eq!(counts, [2, 0, 0, 1]);
 }
 
@@ -107,16 +92,8 @@ fn merged_recorders_equal_a_single_recorder() {
     let mut single_recorder = Recorder::new(WINDOW);
     let mut worker_recorders = [Recorder::new(WINDOW), Recorder::new(WINDOW)];
     for i in 0..1_000 {
-        let sample = sample(
-            500 + 5 * i,
-            500 + 5 * i,
-            501 + 5 * i + i % 37,
-            Outcome::Done,
-        );
-        for recorder in [
-            &mut single_recorder,
-            &mut worker_recorders[(i % 2) as usize],
-        ] {
+        let sample = sample(500 + 5 * i, 500 + 5 * i, 501 + 5 * i + i % 37, Outcome::Done);
+        for recorder in [&mut single_recorder, &mut worker_recorders[(i % 2) as usize]] {
             recorder.issue(sample.intended);
             recorder.record(&sample);
         }
@@ -147,11 +124,7 @@ fn littles_law_holds_for_a_closed_loop_unless_it_loses_operations() {
         }
     }
     let measured = recorder.measured();
-    assert!(
-        (measured.in_flight - 8.0).abs() < 1e-9,
-        "{}",
-        measured.in_flight
-    );
+    assert!((measured.in_flight - 8.0).abs() < 1e-9, "{}", measured.in_flight);
     assert!((measured.rate_times_latency - 8.0).abs() < 1e-9);
     assert!((measured.throughput_ops * measured.latency.mean / 1e6 - 8.0).abs() < 0.1);
     recorder.issue(ms(1_000));

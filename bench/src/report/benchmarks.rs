@@ -91,10 +91,8 @@ fn read_measurement(directory: &Path, since: SystemTime) -> Option<Measurement> 
         return None;
     }
     let read_json = |file: &Path| serde_json::from_slice::<Value>(&fs::read(file).ok()?).ok();
-    let (estimates, benchmark) = (
-        read_json(&estimates_path)?,
-        read_json(&directory.join("benchmark.json"))?,
-    );
+    let (estimates, benchmark) =
+        (read_json(&estimates_path)?, read_json(&directory.join("benchmark.json"))?);
     // Criterion prints the slope where it has one, and otherwise the mean.
     let estimate = |name: &str| estimates[name]["point_estimate"].as_f64();
     Some(Measurement {
@@ -110,38 +108,22 @@ fn to_cell(measurement: &Measurement) -> Option<Cell> {
     let time_text = micros(measurement.nanoseconds / 1e3);
     let id_parts: Vec<&str> = measurement.id.split('/').collect();
     let (table_index, kind_index, kind_label, algorithm, text) = match id_parts[..] {
-        ["in_memory", algorithm, _] => (
-            0,
-            0,
-            "writes, protocol only".to_owned(),
-            algorithm,
-            rate_text,
-        ),
-        ["in_process", algorithm, _] => (
-            0,
-            1,
-            "writes, with runtime".to_owned(),
-            algorithm,
-            rate_text,
-        ),
+        ["in_memory", algorithm, _] => {
+            (0, 0, "writes, protocol only".to_owned(), algorithm, rate_text)
+        }
+        ["in_process", algorithm, _] => {
+            (0, 1, "writes, with runtime".to_owned(), algorithm, rate_text)
+        }
         ["reads", algorithm, _] => match algorithm.strip_suffix("-lease") {
             None => (0, 2, "reads".to_owned(), algorithm, rate_text),
             Some(algorithm) => (0, 3, "lease reads".to_owned(), algorithm, rate_text),
         },
-        ["virtual", algorithm, _] => (
-            1,
-            0,
-            "simulated 1 ms links".to_owned(),
-            algorithm,
-            time_text,
-        ),
-        ["quic", algorithm, _] => (
-            1,
-            1,
-            "QUIC on loopback, fsync".to_owned(),
-            algorithm,
-            time_text,
-        ),
+        ["virtual", algorithm, _] => {
+            (1, 0, "simulated 1 ms links".to_owned(), algorithm, time_text)
+        }
+        ["quic", algorithm, _] => {
+            (1, 1, "QUIC on loopback, fsync".to_owned(), algorithm, time_text)
+        }
         ["hot_key", algorithm, _] => (2, 0, "one hot key".to_owned(), algorithm, rate_text + " /s"),
         ["locks", policy, _, algorithm] => {
             let kind_label = format!("simulated locks, {policy}");
@@ -181,10 +163,8 @@ fn render(measurements: &[Measurement]) -> String {
     cells.sort_by(|a, b| a.sort_key.cmp(&b.sort_key));
     let mut text = String::new();
     for (table_index, title) in TITLES.into_iter().enumerate() {
-        let cells: Vec<&Cell> = cells
-            .iter()
-            .filter(|cell| cell.table_index == table_index)
-            .collect();
+        let cells: Vec<&Cell> =
+            cells.iter().filter(|cell| cell.table_index == table_index).collect();
         if !cells.is_empty() {
             text.push_str(&format!("\n{title}\n{}", render_table(&cells)));
             for same_kind_cells in cells.chunk_by(|a, b| a.sort_key.0 == b.sort_key.0) {
@@ -253,13 +233,8 @@ mod tests {
         }
         let text = tables(&directory, SystemTime::UNIX_EPOCH);
         let future_tables = tables(&directory, SystemTime::now() + Duration::from_secs(3_600));
-        assert_eq!(
-            future_tables, "",
-            "results of earlier invocations are left out"
-        );
-        let notes = text
-            .lines()
-            .filter_map(|line| line.strip_prefix("- ")?.split(':').next());
+        assert_eq!(future_tables, "", "results of earlier invocations are left out");
+        let notes = text.lines().filter_map(|line| line.strip_prefix("- ")?.split(':').next());
         assert!(
             notes.eq([
                 "with runtime",
@@ -272,20 +247,11 @@ mod tests {
         );
         let duel_dir = directory.join("livelock/none/p2");
         let file = fs::File::open(duel_dir.join("new/estimates.json")).unwrap();
-        file.set_modified(SystemTime::now() + Duration::from_secs(86_400))
-            .unwrap();
-        assert_eq!(
-            tables(&duel_dir, SystemTime::now()),
-            "",
-            "saved under another clock"
-        );
+        file.set_modified(SystemTime::now() + Duration::from_secs(86_400)).unwrap();
+        assert_eq!(tables(&duel_dir, SystemTime::now()), "", "saved under another clock");
         let rows = text.lines().filter(|line| line.starts_with('│'));
-        let normalize = |row: &str| {
-            row.trim_matches('│')
-                .split_whitespace()
-                .collect::<Vec<_>>()
-                .join(" ")
-        };
+        let normalize =
+            |row: &str| row.trim_matches('│').split_whitespace().collect::<Vec<_>>().join(" ");
         let rows: Vec<_> = rows.map(normalize).filter(|row| !row.is_empty()).collect();
         assert_eq!(
             rows,

@@ -57,12 +57,9 @@ impl Run {
         let warmup_operations = measured_operations / self.seconds * self.warmup_s;
         let buckets = zipf_buckets(self.keys as f64, self.zipf);
         // No cache of this size can hit more often than one that holds the most popular keys.
-        let uncached_buckets = buckets
-            .iter()
-            .filter(|bucket| bucket.first_rank > CACHED_KEYS);
-        let miss_probability: f64 = uncached_buckets
-            .map(|bucket| bucket.key_count * bucket.probability)
-            .sum();
+        let uncached_buckets = buckets.iter().filter(|bucket| bucket.first_rank > CACHED_KEYS);
+        let miss_probability: f64 =
+            uncached_buckets.map(|bucket| bucket.key_count * bucket.probability).sum();
         if self.preloaded || self.read_ratio > 0.0 {
             // Every key is written before a run with reads.
             return miss_probability;
@@ -74,10 +71,8 @@ impl Run {
             };
             buckets.iter().map(keys_used_in).sum()
         };
-        let (keys_after_warmup, keys_after_run) = (
-            keys_used(warmup_operations),
-            keys_used(warmup_operations + measured_operations),
-        );
+        let (keys_after_warmup, keys_after_run) =
+            (keys_used(warmup_operations), keys_used(warmup_operations + measured_operations));
         match keys_after_run > CACHED_KEYS {
             true => (miss_probability - (keys_after_run - keys_after_warmup) / measured_operations)
                 .max(0.0),

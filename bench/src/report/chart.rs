@@ -92,9 +92,7 @@ pub(super) struct Style {
 impl Style {
     /// A solid line in the colour of an algorithm, which is the same in every report.
     pub(super) fn of(algorithm: &str) -> Self {
-        let colour_index = FIXED_COLOUR_ALGORITHMS
-            .iter()
-            .position(|name| *name == algorithm);
+        let colour_index = FIXED_COLOUR_ALGORITHMS.iter().position(|name| *name == algorithm);
         let hash = algorithm.bytes().map(usize::from).sum::<usize>();
         let hue = colour_index.unwrap_or(
             FIXED_COLOUR_ALGORITHMS.len() + hash % (PALETTE.len() - FIXED_COLOUR_ALGORITHMS.len()),
@@ -194,9 +192,8 @@ fn latency_axis(lowest_us: f64, highest_us: f64) -> WithKeyPoints<LogCoord<f64>>
         true => &[1.0, 2.0, 5.0],
         false => &[1.0],
     };
-    let labels: Vec<f64> = (0..19)
-        .flat_map(|power| steps.iter().map(move |step| step * 10_f64.powi(power)))
-        .collect();
+    let labels: Vec<f64> =
+        (0..19).flat_map(|power| steps.iter().map(move |step| step * 10_f64.powi(power))).collect();
     let first_index = labels.partition_point(|label| *label <= low_us);
     let last_index = labels.partition_point(|label| *label < high_us);
     let labels = &labels[first_index.saturating_sub(1)..=last_index.min(labels.len() - 1)];
@@ -208,28 +205,20 @@ fn latency_axis(lowest_us: f64, highest_us: f64) -> WithKeyPoints<LogCoord<f64>>
 /// no run has a readable histogram.
 #[inline]
 pub(super) fn latency(runs: &[(Style, &Run)]) -> Option<String> {
-    let curves: Vec<_> = runs
-        .iter()
-        .filter_map(|(style, run)| Some((*style, quantiles(&run.histogram)?)))
-        .collect();
+    let curves: Vec<_> =
+        runs.iter().filter_map(|(style, run)| Some((*style, quantiles(&run.histogram)?))).collect();
     let points = || curves.iter().flat_map(|(_, points)| points.iter().copied());
     let y_max = points().map(|(_, y)| y).reduce(f64::max)?;
     let y_min = points().map(|(_, y)| y).reduce(f64::min)?;
     let x_max = points().map(|(x, _)| x).reduce(f64::max)?.max(100.0);
     let x_axis = Axis((1.0..x_max).log_scale(), LABELS_MAX, &percentile_label);
     let y_axis = Axis(latency_axis(y_min, y_max), LABELS_MAX, &micros);
-    render_svg(
-        "Response time by percentile",
-        (0, 0),
-        x_axis,
-        y_axis,
-        |chart| {
-            for (style, points) in curves {
-                chart.draw_series(style.line(points, style.rgb().stroke_width(2)))?;
-            }
-            Ok(html! {})
-        },
-    )
+    render_svg("Response time by percentile", (0, 0), x_axis, y_axis, |chart| {
+        for (style, points) in curves {
+            chart.draw_series(style.line(points, style.rgb().stroke_width(2)))?;
+        }
+        Ok(html! {})
+    })
 }
 
 /// The share of the timeline's height that the bar of one outage takes, with its gap.
@@ -250,11 +239,7 @@ pub(super) fn throughput(runs: &[(Style, &Run)]) -> Option<String> {
     let y_max = highest_rate / (0.9 - lane_count * lane_share);
     let x_max = f64::from(points().map(|point| point.second).max()? + 1);
     let format_seconds = |x: f64| format!("{x:.0} s");
-    let x_axis = Axis(
-        0.0..x_max,
-        (x_max as usize + 1).min(LABELS_MAX),
-        &format_seconds,
-    );
+    let x_axis = Axis(0.0..x_max, (x_max as usize + 1).min(LABELS_MAX), &format_seconds);
     let y_axis = Axis(0.0..y_max, LABELS_MAX, &format_thousands);
     let name = "Operations per second over time, with the faults";
     render_svg(name, (0, 0), x_axis, y_axis, |chart| {
@@ -268,15 +253,9 @@ pub(super) fn throughput(runs: &[(Style, &Run)]) -> Option<String> {
         }
         for (lane_index, (style, run)) in runs_with_faults().enumerate() {
             let middle_y = y_max * (0.93 - (lane_index as f64 + 0.5) * lane_share);
-            let (upper_y, lower_y) = (
-                middle_y + y_max * lane_share * 0.3,
-                middle_y - y_max * lane_share * 0.3,
-            );
-            for fault in run
-                .faults
-                .iter()
-                .filter(|fault| !fault.effective_outage_ms().is_nan())
-            {
+            let (upper_y, lower_y) =
+                (middle_y + y_max * lane_share * 0.3, middle_y - y_max * lane_share * 0.3);
+            for fault in run.faults.iter().filter(|fault| !fault.effective_outage_ms().is_nan()) {
                 let end_s = fault.at_s + (fault.effective_outage_ms() / 1e3).max(x_max / 200.0);
                 let corners = [(fault.at_s, upper_y), (end_s.min(x_max), lower_y)];
                 chart.draw_series(iter::once(Rectangle::new(corners, style.rgb().filled())))?;
@@ -296,12 +275,7 @@ pub(super) fn throughput(runs: &[(Style, &Run)]) -> Option<String> {
         let mut previous_label = None;
         for (at_s, label) in fault_marks(runs) {
             let line = vec![(at_s, 0.0), (at_s, y_max)];
-            chart.draw_series(DashedLineSeries::new(
-                line,
-                4,
-                4,
-                FAULT_COLOUR.stroke_width(1),
-            ))?;
+            chart.draw_series(DashedLineSeries::new(line, 4, 4, FAULT_COLOUR.stroke_width(1)))?;
             if previous_label.replace(label.clone()).as_ref() == Some(&label) {
                 continue;
             }
@@ -320,10 +294,7 @@ pub(super) fn throughput(runs: &[(Style, &Run)]) -> Option<String> {
 /// The midpoint and throughput of each step of a run, or else of each second. The last second may
 /// be partial.
 fn rates(run: &Run) -> impl Iterator<Item = (f64, f64)> {
-    let progress = run
-        .progress
-        .as_ref()
-        .filter(|progress| progress.step_ms > 0);
+    let progress = run.progress.as_ref().filter(|progress| progress.step_ms > 0);
     let step_rates = progress.into_iter().flat_map(|progress| {
         let step_s = f64::from(progress.step_ms) / 1e3;
         let operations = progress.operations.iter().enumerate();
@@ -368,26 +339,20 @@ pub(super) fn latency_over_throughput(series: &[(Style, Vec<Point>)]) -> Option<
     let format_rate = |x: f64| format!("{} /s", format_thousands(x));
     let x_axis = Axis(0.0..x_max.max(1.0), 5, &format_rate);
     let y_axis = Axis(latency_axis(y_min, y_max), LABELS_MAX, &micros);
-    render_svg(
-        "Response time over throughput",
-        (0, 0),
-        x_axis,
-        y_axis,
-        |chart| {
-            for (style, points) in series {
-                let colour = style.rgb();
-                let medians: Vec<_> = points.iter().map(|(x, median, _)| (*x, *median)).collect();
-                chart.draw_series(style.line(medians.clone(), colour.stroke_width(1)))?;
-                for &(x, median, p99) in points {
-                    let whisker = vec![(x, median), (x, p99)];
-                    chart.draw_series(style.line(whisker, colour.mix(0.6).stroke_width(2)))?;
-                }
-                let dots = medians.into_iter();
-                chart.draw_series(dots.map(|centre| Circle::new(centre, 5, style.dot())))?;
+    render_svg("Response time over throughput", (0, 0), x_axis, y_axis, |chart| {
+        for (style, points) in series {
+            let colour = style.rgb();
+            let medians: Vec<_> = points.iter().map(|(x, median, _)| (*x, *median)).collect();
+            chart.draw_series(style.line(medians.clone(), colour.stroke_width(1)))?;
+            for &(x, median, p99) in points {
+                let whisker = vec![(x, median), (x, p99)];
+                chart.draw_series(style.line(whisker, colour.mix(0.6).stroke_width(2)))?;
             }
-            Ok(html! {})
-        },
-    )
+            let dots = medians.into_iter();
+            chart.draw_series(dots.map(|centre| Circle::new(centre, 5, style.dot())))?;
+        }
+        Ok(html! {})
+    })
 }
 
 /// Points (1 ÷ share that is slower, microseconds); `None` when the histogram is empty or damaged.
@@ -407,11 +372,7 @@ fn quantiles(encoded_histogram: &str) -> Option<Vec<(f64, f64)>> {
 /// 1 → `0 %`, 10 → `90 %`, 1000 → `99.9 %`.
 fn percentile_label(inverse_tail_share: f64) -> String {
     let nines = inverse_tail_share.log10().round() as usize;
-    format!(
-        "{:.*} %",
-        nines.saturating_sub(2),
-        100.0 * (1.0 - 1.0 / inverse_tail_share)
-    )
+    format!("{:.*} %", nines.saturating_sub(2), 100.0 * (1.0 - 1.0 / inverse_tail_share))
 }
 
 /// Rows of charts as a file of their own: on white, with the legend below. Charts of a sweep have a

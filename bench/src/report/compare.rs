@@ -90,12 +90,7 @@ impl Change {
     /// The loss in words: `raft, …: p99 is 12.0 % worse`.
     #[must_use]
     pub fn describe(&self) -> String {
-        let Self {
-            row_title,
-            metric,
-            loss,
-            ..
-        } = self;
+        let Self { row_title, metric, loss, .. } = self;
         match &self.medians {
             Some([old, new]) if loss.is_infinite() => {
                 format!("{row_title}: {metric} went from {old} to {new}")
@@ -128,11 +123,7 @@ fn is_own_algorithm(group: &RunGroup<'_>) -> bool {
 }
 
 fn title(group: &RunGroup<'_>) -> String {
-    format!(
-        "{}, {}",
-        group.first().title(),
-        describe_setting(group.first())
-    )
+    format!("{}, {}", group.first().title(), describe_setting(group.first()))
 }
 
 /// The side of 1 on which a ratio certainly lies, if its interval shows that.
@@ -227,9 +218,9 @@ impl Diff {
             for metric in &METRICS {
                 match compare_metric(&row_title, metric, first_group, second_group, row_count) {
                     Ok(change) => comparison.differences.extend(change),
-                    Err(error) => comparison
-                        .left_out
-                        .push(format!("{row_title}, {}: {error}", metric.name)),
+                    Err(error) => {
+                        comparison.left_out.push(format!("{row_title}, {}: {error}", metric.name))
+                    }
                 }
             }
         }
@@ -275,9 +266,8 @@ impl Diff {
     #[must_use]
     pub fn invalidated(first: &Report, second: &Report) -> Vec<String> {
         let (first_groups, second_groups) = (groups(first), groups(second));
-        let compared_groups = second_groups
-            .iter()
-            .filter(|second_group| is_own_algorithm(second_group));
+        let compared_groups =
+            second_groups.iter().filter(|second_group| is_own_algorithm(second_group));
         let invalidated_groups = compared_groups.filter(|second_group| {
             let was_better = |first_group: &&RunGroup<'_>| match second_group.is_safe() {
                 true => !second_group.is_valid() && first_group.is_valid() && first_group.is_safe(),
@@ -297,16 +287,12 @@ impl Diff {
     /// The differences that are certainly worse by more than `loss_threshold`, such as 0.05. Baselines and
     /// other systems are ignored, because they measure the machine.
     pub fn worse_by(&self, loss_threshold: f64) -> impl Iterator<Item = &Change> {
-        self.differences
-            .iter()
-            .filter(move |change| change.exceeds(loss_threshold, Call::Worse))
+        self.differences.iter().filter(move |change| change.exceeds(loss_threshold, Call::Worse))
     }
 
     /// The differences that appear worse by more than `loss_threshold`, but may be noise.
     pub fn unresolved(&self, loss_threshold: f64) -> impl Iterator<Item = &Change> {
-        self.differences
-            .iter()
-            .filter(move |change| change.exceeds(loss_threshold, Call::Open))
+        self.differences.iter().filter(move |change| change.exceeds(loss_threshold, Call::Open))
     }
 
     /// The baselines that are better or worse than before.
@@ -328,15 +314,8 @@ impl Diff {
     pub fn render(&self) -> String {
         let mut text = String::new();
         for changes in self.differences.chunk_by(|a, b| a.row_title == b.row_title) {
-            let header = [
-                "metric",
-                "first",
-                "second",
-                "second ÷ first",
-                "interval",
-                "runs",
-                "verdict",
-            ];
+            let header =
+                ["metric", "first", "second", "second ÷ first", "interval", "runs", "verdict"];
             let table = Layout::new(
                 header.map(String::from).into(),
                 1,
@@ -351,11 +330,7 @@ impl Diff {
         {
             text.push_str("intervals: 90 % for all figures together; they do not cover a change of the machine between the reports\n");
         }
-        if self
-            .differences
-            .iter()
-            .any(|difference| difference.by_second)
-        {
+        if self.differences.iter().any(|difference| difference.by_second) {
             text.push_str(
                 "* from the seconds of the runs: it says nothing about how runs differ among themselves, so only large \
                  differences count; --repeat 5 shows smaller ones\n",
@@ -384,15 +359,9 @@ impl Diff {
 
 /// A row of the table.
 fn table_row(change: &Change) -> Vec<String> {
-    let Change {
-        ratio,
-        repetitions: (runs_before, runs_after),
-        ..
-    } = change;
+    let Change { ratio, repetitions: (runs_before, runs_after), .. } = change;
     let star = if change.by_second { " *" } else { "" };
-    let interval = ratio
-        .interval
-        .map(|(low, high)| format!("{low:.3} – {high:.3}{star}"));
+    let interval = ratio.interval.map(|(low, high)| format!("{low:.3} – {high:.3}{star}"));
     let is_unchanged = !change.by_second
         && ratio.is_above(1.0 - NEGLIGIBLE_CHANGE)
         && ratio.is_below(1.0 + NEGLIGIBLE_CHANGE);
@@ -417,20 +386,9 @@ fn table_row(change: &Change) -> Vec<String> {
 
 /// Why a run of the first report has no counterpart among the groups of the second.
 fn unmatched_reason(run: &Run, second_groups: &[RunGroup<'_>]) -> String {
-    let differs_in_load = |other: &&Run| {
-        is_repetition(
-            &Run {
-                load: other.load.clone(),
-                ..run.clone()
-            },
-            other,
-        )
-    };
-    match second_groups
-        .iter()
-        .map(RunGroup::first)
-        .find(differs_in_load)
-    {
+    let differs_in_load =
+        |other: &&Run| is_repetition(&Run { load: other.load.clone(), ..run.clone() }, other);
+    match second_groups.iter().map(RunGroup::first).find(differs_in_load) {
         Some(other) => format!(
             "the loads differ ({}); measure both with the same load",
             run.load.differences(&other.load).join(", ")
@@ -445,9 +403,7 @@ fn round_means(pairs: &[(&RunGroup<'_>, &RunGroup<'_>)]) -> Option<[Vec<f64>; 2]
     let means_by_round = |groups: Vec<&RunGroup<'_>>| {
         let round_count = groups.get(1)?.runs.len();
         let mean = |round: usize| {
-            let log_throughputs = groups
-                .iter()
-                .map(|group| group.runs[round].throughput_ops.ln());
+            let log_throughputs = groups.iter().map(|group| group.runs[round].throughput_ops.ln());
             (log_throughputs.sum::<f64>() / groups.len() as f64).exp()
         };
         let is_complete = groups.iter().all(|group| group.runs.len() == round_count);
@@ -506,10 +462,7 @@ fn compare_metric(
     second_group: &RunGroup<'_>,
     row_count: usize,
 ) -> Result<Option<Change>, String> {
-    let (before, after) = (
-        first_group.samples(metric.select),
-        second_group.samples(metric.select),
-    );
+    let (before, after) = (first_group.samples(metric.select), second_group.samples(metric.select));
     let medians = [&before, &after].map(|samples| statistics::median(samples));
     let mean = |samples: &[f64]| samples.iter().sum::<f64>() / samples.len() as f64;
     let (old, new) = match medians {
@@ -524,10 +477,7 @@ fn compare_metric(
     if overall_ratio.is_nan() {
         return Ok(None);
     }
-    let mut ratio = Estimate {
-        value: overall_ratio,
-        interval: None,
-    };
+    let mut ratio = Estimate { value: overall_ratio, interval: None };
     let has_enough_repetitions = before.len() >= MIN_REPETITIONS && after.len() >= MIN_REPETITIONS;
     if has_enough_repetitions {
         ratio = student::ratio(&after, &before, metric.alpha(row_count)).unwrap_or(ratio);
@@ -559,11 +509,7 @@ fn compare_metric(
         })
     });
     let verdict = metric.verdict(direction);
-    let loss = if metric.is_higher_better {
-        1.0 - ratio.value
-    } else {
-        ratio.value - 1.0
-    };
+    let loss = if metric.is_higher_better { 1.0 - ratio.value } else { ratio.value - 1.0 };
     Ok(Some(Change {
         row_title: row_title.to_owned(),
         metric: metric.name,

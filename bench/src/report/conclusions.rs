@@ -37,14 +37,10 @@ pub(super) fn from_groups(report: &Report, groups: &[RunGroup<'_>]) -> Vec<Strin
             continue;
         };
         // A sweep is summarized by its two ends and by the trend between them.
-        let (is_lowest, is_highest) = sweep
-            .as_ref()
-            .map_or((true, true), |s| s.is_at_extremes(first_group));
-        let scope = scope_prefix(
-            groups,
-            first_group,
-            &conditions::label(groups, first_group, None),
-        );
+        let (is_lowest, is_highest) =
+            sweep.as_ref().map_or((true, true), |s| s.is_at_extremes(first_group));
+        let scope =
+            scope_prefix(groups, first_group, &conditions::label(groups, first_group, None));
         // After a fault the outage is the main result.
         let mut cohort_sentences = Vec::new();
         if is_highest {
@@ -63,19 +59,10 @@ pub(super) fn from_groups(report: &Report, groups: &[RunGroup<'_>]) -> Vec<Strin
                 false => region_sentences(&ranked_groups),
             });
         }
-        sentences.extend(
-            cohort_sentences
-                .iter()
-                .map(|sentence| format!("{scope}{sentence}")),
-        );
+        sentences.extend(cohort_sentences.iter().map(|sentence| format!("{scope}{sentence}")));
     }
     if let Some(sweep) = &sweep {
-        sentences.extend(
-            sweep
-                .panels
-                .iter()
-                .filter_map(|panel| trend_sentence(sweep, panel)),
-        );
+        sentences.extend(sweep.panels.iter().filter_map(|panel| trend_sentence(sweep, panel)));
     }
     sentences.extend(livelock_sentence(groups));
     sentences.extend(mixed_families_sentence(groups));
@@ -146,9 +133,7 @@ fn selected_names(
 
 fn safety_violation_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
     let names = selected_names(groups, |group| !group.is_safe())?;
-    Some(format!(
-        "{names} violated a safety property; the figures are withheld."
-    ))
+    Some(format!("{names} violated a safety property; the figures are withheld."))
 }
 
 fn invalid_runs_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
@@ -195,11 +180,7 @@ fn aborts_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
          cannot be compared with an algorithm that makes conflicting operations wait.",
         group_name(groups, group),
         percent(share),
-        if row_count == 1 {
-            "the row"
-        } else {
-            "the rows"
-        },
+        if row_count == 1 { "the row" } else { "the rows" },
     ))
 }
 
@@ -215,12 +196,8 @@ fn cold_keys_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
 }
 
 fn livelock_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
-    let names = selected_names(groups, |group| {
-        group.is_safe() && group.livelock_count() > 0
-    })?;
-    Some(format!(
-        "Livelock: {names} kept retrying while almost no operation completed."
-    ))
+    let names = selected_names(groups, |group| group.is_safe() && group.livelock_count() > 0)?;
+    Some(format!("Livelock: {names} kept retrying while almost no operation completed."))
 }
 
 fn search_sentences(report: &Report) -> Vec<String> {
@@ -228,10 +205,8 @@ fn search_sentences(report: &Report) -> Vec<String> {
     let family_of =
         |algorithm: &str| Family::of_algorithm(algorithm.split([':', ',']).next().unwrap_or(""));
     let family_sentence = |target_family: Family| {
-        let family_results: Vec<_> = results
-            .iter()
-            .filter(|f| family_of(f.algorithm) == target_family)
-            .collect();
+        let family_results: Vec<_> =
+            results.iter().filter(|f| family_of(f.algorithm) == target_family).collect();
         let rates: Vec<_> = family_results
             .iter()
             .map(|result| format!("{} {}", result.algorithm, result.rate_text()))
@@ -247,21 +222,14 @@ fn search_sentences(report: &Report) -> Vec<String> {
             rates.join("; ")
         ))
     };
-    Family::ALL
-        .into_iter()
-        .filter_map(family_sentence)
-        .collect()
+    Family::ALL.into_iter().filter_map(family_sentence).collect()
 }
 
 /// One sentence for each fault, with the shortest outage first.
 fn outage_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> {
     let fault_sentence = |fault_index: usize| {
-        let outages = ranked_groups
-            .iter()
-            .map(|group| (group, group.outages()[fault_index]));
-        let mut outages: Vec<_> = outages
-            .filter(|(_, outage_ms)| !outage_ms.is_nan())
-            .collect();
+        let outages = ranked_groups.iter().map(|group| (group, group.outages()[fault_index]));
+        let mut outages: Vec<_> = outages.filter(|(_, outage_ms)| !outage_ms.is_nan()).collect();
         outages.sort_by(|a, b| a.1.total_cmp(&b.1));
         let texts = outages.iter().map(|(group, outage_ms)| {
             let run = group.first();
@@ -280,9 +248,8 @@ fn outage_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> {
         }
         let outage = |run: &Run| run.faults[fault_index].effective_outage_ms();
         // An election waits for a random time, and may be repeated.
-        let is_resolved = outages
-            .windows(2)
-            .all(|pair| pair[0].0.is_lower_than(pair[1].0, outage, TAIL_SCATTER));
+        let is_resolved =
+            outages.windows(2).all(|pair| pair[0].0.is_lower_than(pair[1].0, outage, TAIL_SCATTER));
         let noise_note = match is_resolved {
             true => "",
             false => " Not all of these differences are resolved.",
@@ -304,12 +271,9 @@ fn outage_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> {
 fn read_write_latency_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> {
     let median_sentence = |label: &str, select: fn(&Run) -> Option<Latency>| {
         let p50 = |run: &Run| select(run).map_or(f64::NAN, |latency| latency.p50 as f64);
-        let medians = ranked_groups
-            .iter()
-            .map(|group| (group.median(p50), group.first().title()));
-        let mut medians: Vec<_> = medians
-            .filter(|(microseconds, _)| !microseconds.is_nan())
-            .collect();
+        let medians = ranked_groups.iter().map(|group| (group.median(p50), group.first().title()));
+        let mut medians: Vec<_> =
+            medians.filter(|(microseconds, _)| !microseconds.is_nan()).collect();
         medians.sort_by(|a, b| a.0.total_cmp(&b.0));
         let texts = medians
             .iter()
@@ -328,15 +292,10 @@ fn read_write_latency_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> 
 
 /// How latency depends on the clients' region, and how well the round-trip times predict it.
 fn region_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> {
-    let rows: Vec<_> = ranked_groups
-        .iter()
-        .map(|group| SiteRow::of_group(group))
-        .collect();
+    let rows: Vec<_> = ranked_groups.iter().map(|group| SiteRow::of_group(group)).collect();
     let kind_sentence = |kind: OperationKind| {
         let describe_range = |(group, rows): (&&RunGroup<'_>, &Vec<SiteRow>)| {
-            let medians = rows
-                .iter()
-                .map(|row| (row.latency_of(kind).p50, printable(&row.name)));
+            let medians = rows.iter().map(|row| (row.latency_of(kind).p50, printable(&row.name)));
             let mut medians: Vec<_> = medians.filter(|(p50, _)| !p50.is_nan()).collect();
             medians.sort_by(|a, b| a.0.total_cmp(&b.0));
             let describe = |(p50, name): &(f64, String)| format!("{} in {name}", micros(*p50));
@@ -349,11 +308,7 @@ fn region_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> {
                 }
             })
         };
-        let ranges: Vec<_> = ranked_groups
-            .iter()
-            .zip(&rows)
-            .filter_map(describe_range)
-            .collect();
+        let ranges: Vec<_> = ranked_groups.iter().zip(&rows).filter_map(describe_range).collect();
         let times = rows.iter().flatten().map(|row| row.latency_of(kind));
         let errors = times.map(|times| (times.p50 - times.predicted).abs());
         let prediction_note = errors
@@ -367,16 +322,11 @@ fn region_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> {
             });
         (!ranges.is_empty()).then(|| {
             let (kind, prediction_note) = (kind.label(), prediction_note.unwrap_or_default());
-            format!(
-                "Median {kind} latency by region: {}.{prediction_note}",
-                ranges.join("; ")
-            )
+            format!("Median {kind} latency by region: {}.{prediction_note}", ranges.join("; "))
         })
     };
     let sentences = OperationKind::ALL.into_iter().filter_map(kind_sentence);
-    sentences
-        .chain(super::sites::best_leader_sentence(ranked_groups))
-        .collect()
+    sentences.chain(super::sites::best_leader_sentence(ranked_groups)).collect()
 }
 
 /// How each algorithm changes from the lowest to the highest value of the swept setting.
@@ -385,9 +335,8 @@ fn trend_sentence(sweep: &Sweep<'_>, panel: &Panel<'_>) -> Option<String> {
     let (low_value, high_value) = (*panel.values.first()?, *panel.values.last()?);
     for series in &panel.series {
         let group_at = |value| series.group_at(value).filter(|group| group.rank.is_some());
-        let Some((low_group, high_group)) = group_at(low_value)
-            .zip(group_at(high_value))
-            .filter(|_| low_value < high_value)
+        let Some((low_group, high_group)) =
+            group_at(low_value).zip(group_at(high_value)).filter(|_| low_value < high_value)
         else {
             continue;
         };
@@ -399,10 +348,8 @@ fn trend_sentence(sweep: &Sweep<'_>, panel: &Panel<'_>) -> Option<String> {
             unresolved_series.push(series.name.clone());
             continue;
         }
-        let (before, after) = (
-            leaders::ranking_figure(low_group),
-            leaders::ranking_figure(high_group),
-        );
+        let (before, after) =
+            (leaders::ranking_figure(low_group), leaders::ranking_figure(high_group));
         let retries = [low_group, high_group]
             .map(|group| group.optional_median(|run| run.per_operation.retries));
         let retries_note = match retries[1] - retries[0] >= costs::MANY_RETRIES {
@@ -410,10 +357,7 @@ fn trend_sentence(sweep: &Sweep<'_>, panel: &Panel<'_>) -> Option<String> {
             false => String::new(),
         };
         changes.push(match low_group.first().rate {
-            Some(_) => format!(
-                "{} goes from {before} to {after}{retries_note}",
-                series.name
-            ),
+            Some(_) => format!("{} goes from {before} to {after}{retries_note}", series.name),
             None => {
                 let [before, after] = [low_group, high_group].map(RunGroup::goodput);
                 let change = match after / before {
@@ -428,10 +372,8 @@ fn trend_sentence(sweep: &Sweep<'_>, panel: &Panel<'_>) -> Option<String> {
         });
     }
     if !unresolved_series.is_empty() {
-        changes.push(format!(
-            "the change is not resolved for {}",
-            join_with_and(&unresolved_series)
-        ));
+        changes
+            .push(format!("the change is not resolved for {}", join_with_and(&unresolved_series)));
     }
     let [low_phrase, high_phrase] =
         [low_value, high_value].map(|value| conditions::phrase(sweep.axis, value));
@@ -439,10 +381,6 @@ fn trend_sentence(sweep: &Sweep<'_>, panel: &Panel<'_>) -> Option<String> {
         "" => String::new(),
         label => format!(" ({label})"),
     };
-    (!changes.is_empty()).then(|| {
-        format!(
-            "From {low_phrase} to {high_phrase}{label}: {}.",
-            changes.join("; ")
-        )
-    })
+    (!changes.is_empty())
+        .then(|| format!("From {low_phrase} to {high_phrase}{label}: {}.", changes.join("; ")))
 }

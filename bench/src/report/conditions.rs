@@ -31,15 +31,8 @@ pub(super) fn of_group(group: &RunGroup<'_>) -> Vec<Condition> {
         false => printable(&run.regions.join(" + ")),
     };
     let fault_phrases = run.faults.iter().map(|fault| {
-        let planned_time = fault
-            .planned_s
-            .map(|planned_time| format!(" at {planned_time} s"));
-        format!(
-            "{} {}{}",
-            fault.kind,
-            fault.target,
-            planned_time.unwrap_or_default()
-        )
+        let planned_time = fault.planned_s.map(|planned_time| format!(" at {planned_time} s"));
+        format!("{} {}{}", fault.kind, fault.target, planned_time.unwrap_or_default())
     });
     let rate_phrase = match (run.rate_percent, run.rate) {
         (Some(share), _) => format!("{share} % of the searched rate"),
@@ -51,10 +44,7 @@ pub(super) fn of_group(group: &RunGroup<'_>) -> Vec<Condition> {
         swept_condition(Setting::Nodes),
         (None, durability_name(run).to_owned()),
         (Some(Setting::Proposers), sites_text),
-        (
-            Some(clients_setting),
-            phrase(Setting::Clients, run.clients.into()),
-        ),
+        (Some(clients_setting), phrase(Setting::Clients, run.clients.into())),
         (None, rate_phrase),
         swept_condition(Setting::Payload),
         swept_condition(Setting::Keys),
@@ -95,22 +85,15 @@ pub(super) fn label(
             && !phrase.is_empty()
             && algorithm_groups().any(|other| other.conditions[*index].1 != *phrase)
     });
-    let phrases: Vec<_> = differing_conditions
-        .map(|(_, (_, phrase))| phrase.as_str())
-        .collect();
+    let phrases: Vec<_> = differing_conditions.map(|(_, (_, phrase))| phrase.as_str()).collect();
     phrases.join(", ")
 }
 
 /// The conditions that matter most for a chart along `axis`: `9 nodes, 1 key, delay=5ms`.
 pub(super) fn caption(run: &Run, axis: Setting) -> String {
-    let settings = [Setting::Nodes, Setting::Keys]
-        .into_iter()
-        .filter(|setting| *setting != axis);
+    let settings = [Setting::Nodes, Setting::Keys].into_iter().filter(|setting| *setting != axis);
     let phrases = settings.map(|setting| phrase(setting, run.setting(setting)));
-    phrases
-        .chain([link_phrase(run)])
-        .collect::<Vec<_>>()
-        .join(", ")
+    phrases.chain([link_phrase(run)]).collect::<Vec<_>>().join(", ")
 }
 
 fn link_phrase(run: &Run) -> String {

@@ -109,9 +109,7 @@ pub(super) fn render_sites(report: &Report) -> Option<String> {
             });
             let (variant, name) = (escape_cell(run.variant()), escape_cell(site.name.clone()));
             let (repetition, figures) = (run.repetition, figures.join(","));
-            lines.push_str(&format!(
-                "{run_index},{variant},{repetition},{name},{figures}\n"
-            ));
+            lines.push_str(&format!("{run_index},{variant},{repetition},{name},{figures}\n"));
         }
     }
     let figures = SITE_FIGURES.join(",");
@@ -195,11 +193,7 @@ fn cell(value: Option<&Value>) -> String {
 fn escape_cell(text: String) -> String {
     let escaped_parts = text.split_inclusive([';', '\t']).map(|part| {
         let (space, rest) = part.split_at(part.len() - part.trim_start().len());
-        let formula_guard = if rest.starts_with(['=', '+', '-', '@']) {
-            "'"
-        } else {
-            ""
-        };
+        let formula_guard = if rest.starts_with(['=', '+', '-', '@']) { "'" } else { "" };
         format!("{space}{formula_guard}{rest}")
     });
     let text: String = escaped_parts.collect();

@@ -10,12 +10,8 @@ use super::{
 };
 
 /// The suffixes of the charts' file names.
-pub(super) const FILE_SUFFIXES: [&str; 4] = [
-    "-load.svg",
-    "-percentiles.svg",
-    "-timeline.svg",
-    "-sweep.svg",
-];
+pub(super) const FILE_SUFFIXES: [&str; 4] =
+    ["-load.svg", "-percentiles.svg", "-timeline.svg", "-sweep.svg"];
 
 /// The entries of a legend: each series' style and name.
 pub(super) type Legend = Vec<(Style, String)>;
@@ -45,11 +41,7 @@ impl Charts {
             (&self.throughput, &self.run_legend),
         ];
         charts.map(|(drawing, legend)| {
-            Some(chart::standalone_svg(
-                &[vec![drawing.clone()?]],
-                legend,
-                None,
-            ))
+            Some(chart::standalone_svg(&[vec![drawing.clone()?]], legend, None))
         })
     }
 
@@ -65,10 +57,8 @@ impl Charts {
             .filter(|plotted| is_at_full_rate(plotted.run))
             .map(|plotted| (plotted.style, plotted.run))
             .collect();
-        let points: Vec<(Style, Vec<Point>)> = load_curves
-            .iter()
-            .map(|curve| (curve.style, curve.points_by_load()))
-            .collect();
+        let points: Vec<(Style, Vec<Point>)> =
+            load_curves.iter().map(|curve| (curve.style, curve.points_by_load())).collect();
         Self {
             load: chart::latency_over_throughput(&points),
             curve_legend: load_curves
@@ -117,10 +107,7 @@ fn runs_to_plot<'a>(groups: &'a [RunGroup<'a>]) -> Vec<PlottedRun<'a>> {
             plotted_runs.push(PlottedRun { style, group, run });
         }
     }
-    if plotted_runs
-        .iter()
-        .any(|plotted| !plotted.run.is_baseline())
-    {
+    if plotted_runs.iter().any(|plotted| !plotted.run.is_baseline()) {
         plotted_runs.retain(|plotted| !plotted.run.is_baseline());
     }
     plotted_runs
@@ -162,11 +149,7 @@ impl Curve<'_> {
             Loop::Closed => "closed",
             Loop::Open => "open",
         };
-        let suffix = if self.are_valid {
-            ""
-        } else {
-            " (some invalid)"
-        };
+        let suffix = if self.are_valid { "" } else { " (some invalid)" };
         let (title, placement, operations_text) =
             (run.title(), placement_of(run), describe_operations(run));
         let sites = Some(sites_phrase(run)).filter(|sites| !sites.is_empty());
@@ -189,10 +172,7 @@ fn curves<'a>(plotted_runs: &[PlottedRun<'a>]) -> Vec<Curve<'a>> {
         }
         let point = (run.rate.unwrap_or(run.clients.into()), point);
         let are_valid = group.is_valid();
-        match curves
-            .iter_mut()
-            .find(|curve| is_same_curve(curve.first_run, run))
-        {
+        match curves.iter_mut().find(|curve| is_same_curve(curve.first_run, run)) {
             Some(curve) => {
                 curve.are_valid &= are_valid;
                 curve.points.push(point);
@@ -216,18 +196,10 @@ fn curves<'a>(plotted_runs: &[PlottedRun<'a>]) -> Vec<Curve<'a>> {
 fn is_same_curve(a: &Run, b: &Run) -> bool {
     let faults = |run: &Run| -> Vec<String> {
         let faults = run.faults.iter();
-        faults
-            .map(|fault| format!("{} {}", fault.kind, fault.target))
-            .collect()
+        faults.map(|fault| format!("{} {}", fault.kind, fault.target)).collect()
     };
     let curve_key = |run: &Run| {
-        (
-            series_name(run),
-            run.mode,
-            describe_operations(run),
-            sites_phrase(run),
-            faults(run),
-        )
+        (series_name(run), run.mode, describe_operations(run), sites_phrase(run), faults(run))
     };
     curve_key(a) == curve_key(b)
 }
@@ -306,9 +278,6 @@ mod tests {
         let svg = Charts::of(&groups(&report)).throughput.unwrap();
         let dots = svg.split("cy=\"").skip(1);
         let heights: Vec<_> = dots.filter_map(|dot| dot.split('"').next()).collect();
-        assert!(
-            heights.len() == 2 && heights[0] != heights[1],
-            "{heights:?}"
-        );
+        assert!(heights.len() == 2 && heights[0] != heights[1], "{heights:?}");
     }
 }

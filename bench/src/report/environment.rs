@@ -32,10 +32,7 @@ impl Environment {
     /// The differences from another environment, with both values: `cores 2 and 8`.
     #[must_use]
     pub fn differences(&self, other: &Self) -> Vec<String> {
-        let pairs = self
-            .named_properties()
-            .into_iter()
-            .zip(other.named_properties());
+        let pairs = self.named_properties().into_iter().zip(other.named_properties());
         let differing_properties = pairs.filter(|(old, new)| old != new);
         // The addresses of the hosts are part of each run's placement.
         let changed_hosts = self.hosts.iter().filter_map(|old| {
@@ -52,15 +49,10 @@ impl Environment {
     /// The properties that neither system reported, and that may therefore differ.
     #[must_use]
     pub fn unknown_to_both(&self, other: &Self) -> Vec<&'static str> {
-        let pairs = self
-            .named_properties()
-            .into_iter()
-            .zip(other.named_properties());
+        let pairs = self.named_properties().into_iter().zip(other.named_properties());
         let unknown_properties =
             pairs.filter(|((_, old), (_, new))| old == UNKNOWN && new == UNKNOWN);
-        unknown_properties
-            .map(|((property, _), _)| property)
-            .collect()
+        unknown_properties.map(|((property, _), _)| property).collect()
     }
 
     fn named_properties(&self) -> [(&'static str, String); 7] {
@@ -84,11 +76,7 @@ impl fmt::Display for Machine {
         let gibibytes = |bytes| format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30));
         let parts = [
             ("CPU", self.cpu.clone()),
-            (
-                "cores",
-                self.cores
-                    .map(|cores| super::number::count_with_noun(cores as f64, "core")),
-            ),
+            ("cores", self.cores.map(|cores| super::number::count_with_noun(cores as f64, "core"))),
             ("memory", self.memory_bytes.map(gibibytes)),
             ("kernel", self.kernel.clone()),
         ];
@@ -111,11 +99,8 @@ fn git_commit(root: &Path) -> String {
         return UNKNOWN.to_owned();
     }
     let commit = command_output("git", &["rev-parse", "--short=12", "HEAD"], root);
-    let git_status = command_output(
-        "git",
-        &["status", "--porcelain", "--untracked-files=no"],
-        root,
-    );
+    let git_status =
+        command_output("git", &["status", "--porcelain", "--untracked-files=no"], root);
     match (commit.as_str(), git_status.as_str()) {
         (UNKNOWN, _) | (_, UNKNOWN | "") => commit,
         _ => format!("{commit}-dirty"),
@@ -133,9 +118,7 @@ fn command_output(program: &str, arguments: &[&str], root: &Path) -> String {
         .output();
     match process_output {
         Ok(process_output) if process_output.status.success() => {
-            String::from_utf8_lossy(&process_output.stdout)
-                .trim()
-                .to_owned()
+            String::from_utf8_lossy(&process_output.stdout).trim().to_owned()
         }
         _ => UNKNOWN.to_owned(),
     }
@@ -145,11 +128,7 @@ fn cpu_model() -> String {
     match fs::read_to_string("/proc/cpuinfo") {
         Ok(text) => parse_cpu_model(&text).unwrap_or_else(|| UNKNOWN.to_owned()),
         // macOS has no `/proc`.
-        Err(_) => command_output(
-            "sysctl",
-            &["-n", "machdep.cpu.brand_string"],
-            Path::new("/"),
-        ),
+        Err(_) => command_output("sysctl", &["-n", "machdep.cpu.brand_string"], Path::new("/")),
     }
 }
 
@@ -185,10 +164,7 @@ mod tests {
         let json = serde_json::to_value(&environment).expect("it has no maps");
         assert_eq!(json["profile"], env!("BUILD_PROFILE"));
         assert!(!json["rustc"].as_str().expect("a text").contains("profile"));
-        assert_eq!(
-            serde_json::from_value::<Environment>(json).ok(),
-            Some(environment.clone())
-        );
+        assert_eq!(serde_json::from_value::<Environment>(json).ok(), Some(environment.clone()));
         assert!(!environment.kernel.is_empty() && !environment.cpu.is_empty());
     }
 
@@ -242,10 +218,7 @@ mod tests {
     #[test]
     fn a_host_with_other_hardware_is_a_difference() {
         let with_cores = |cores| Environment {
-            hosts: vec![Machine {
-                cores: Some(cores),
-                ..Machine::default()
-            }],
+            hosts: vec![Machine { cores: Some(cores), ..Machine::default() }],
             ..Environment::default()
         };
         assert!(with_cores(2).differences(&with_cores(2)).is_empty());

@@ -61,11 +61,8 @@ impl Family {
 
     /// Whether a report has algorithms of both families.
     pub(super) fn are_mixed(groups: &[RunGroup<'_>]) -> bool {
-        let has_family = |family| {
-            groups
-                .iter()
-                .any(|g| g.family == family && !g.first().is_baseline())
-        };
+        let has_family =
+            |family| groups.iter().any(|g| g.family == family && !g.first().is_baseline());
         Self::ALL.into_iter().all(has_family)
     }
 }
@@ -182,19 +179,13 @@ impl RunGroup<'_> {
             let sample_count = (run.attempts() - run.aborted) as f64 * fraction(run);
             let has_enough_samples =
                 quantile <= 0.5 || (sample_count * (1.0 - quantile) * 1e3).round() >= 1e3;
-            let latency = latency(run)
-                .filter(|_| has_enough_samples)
-                .unwrap_or_default();
+            let latency = latency(run).filter(|_| has_enough_samples).unwrap_or_default();
             figure_or_nan(&latency, |latency| select(latency) as f64)
         });
         if microseconds.is_nan() {
             return micros(microseconds);
         }
-        let bound_prefix = if self.is_timeout(quantile) {
-            "≥ "
-        } else {
-            ""
-        };
+        let bound_prefix = if self.is_timeout(quantile) { "≥ " } else { "" };
         let suffix = if self.has_many_aborts() { "*" } else { "" };
         format!("{bound_prefix}{}{suffix}", micros(microseconds))
     }
@@ -220,9 +211,7 @@ impl RunGroup<'_> {
         };
         // Repetitions have the same faults.
         let fault_indexes = 0..self.first().faults.len();
-        fault_indexes
-            .map(|fault_index| self.median(|run| outage(run, fault_index)))
-            .collect()
+        fault_indexes.map(|fault_index| self.median(|run| outage(run, fault_index))).collect()
     }
 
     /// A percentile of response time.
@@ -291,10 +280,7 @@ impl fmt::Display for OutcomeCount {
 pub(super) fn groups(report: &Report) -> Vec<RunGroup<'_>> {
     let mut groups: Vec<RunGroup<'_>> = Vec::new();
     for run in &report.runs {
-        match groups
-            .iter_mut()
-            .find(|group| is_repetition(group.first(), run))
-        {
+        match groups.iter_mut().find(|group| is_repetition(group.first(), run)) {
             Some(group) => group.runs.push(run),
             None => {
                 let mut earlier_groups = groups.iter();
@@ -314,11 +300,7 @@ pub(super) fn groups(report: &Report) -> Vec<RunGroup<'_>> {
     }
     // Older reports have no warning about ignored reads, but the other algorithms show them.
     let is_replication = |run: &&Run| !run.is_baseline() && Family::of(run) == Family::Replication;
-    let read_ratios = report
-        .runs
-        .iter()
-        .filter(is_replication)
-        .map(|run| run.read_ratio);
+    let read_ratios = report.runs.iter().filter(is_replication).map(|run| run.read_ratio);
     let do_others_read = read_ratios.reduce(f64::min).is_some_and(|min| min > 0.0);
     for group in &mut groups {
         group.conditions = conditions::of_group(group);
@@ -338,11 +320,7 @@ pub(super) fn sorted<'a>(groups: &'a [RunGroup<'a>]) -> Vec<&'a RunGroup<'a>> {
         let is_scored = a.is_safe() && b.is_safe() && !a.first().is_baseline();
         let by_score = || rank::compare_scores(a, b);
         let by_key = (key(a), !a.is_safe()).cmp(&(key(b), !b.is_safe()));
-        if is_scored {
-            by_key.then_with(by_score)
-        } else {
-            by_key
-        }
+        if is_scored { by_key.then_with(by_score) } else { by_key }
     });
     sorted_groups
 }
@@ -369,9 +347,7 @@ fn is_comparable(a: &Run, b: &Run) -> bool {
                 run.mode == Loop::Open,
                 // The rate that a search finds differs from run to run; its shares stay the same.
                 run.rate_percent,
-                run.rate
-                    .filter(|_| run.rate_percent.is_none())
-                    .map(f64::to_bits),
+                run.rate.filter(|_| run.rate_percent.is_none()).map(f64::to_bits),
             ),
             (
                 run.payload,
@@ -407,12 +383,9 @@ fn is_same_fault(a: &FaultReport, b: &FaultReport) -> bool {
 
 /// Describes the bracketed range after a throughput. `None` without repetitions.
 pub(super) fn range_description(groups: &[RunGroup<'_>]) -> Option<&'static str> {
-    let run_counts = groups
-        .iter()
-        .map(|group| group.samples(|run| run.throughput_ops).len());
-    let (small_samples, large_samples): (Vec<_>, Vec<_>) = run_counts
-        .filter(|count| *count > 1)
-        .partition(|count| *count < MIN_RUNS_FOR_INTERVAL);
+    let run_counts = groups.iter().map(|group| group.samples(|run| run.throughput_ops).len());
+    let (small_samples, large_samples): (Vec<_>, Vec<_>) =
+        run_counts.filter(|count| *count > 1).partition(|count| *count < MIN_RUNS_FOR_INTERVAL);
     match (small_samples.is_empty(), large_samples.is_empty()) {
         (true, true) => None,
         (false, true) => Some("the range of the runs"),

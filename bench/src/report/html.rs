@@ -42,20 +42,14 @@ impl Report {
         let drawings = Charts::of(&groups);
         let mut parts = vec![
             part("Conclusions", conclusions(self, &groups)),
-            part(
-                "Comparison",
-                comparison(&groups, &mut ExplainedTerms::default()),
-            ),
+            part("Comparison", comparison(&groups, &mut ExplainedTerms::default())),
             tables::searches(&search_results(self)),
             sweep_part(Sweep::of(&groups).as_ref()),
             part("Latency by location", comparison::sites(&groups)),
             part("Verdicts", verdicts(&groups)),
             part(
                 "Charts",
-                charts(
-                    &drawings,
-                    &[ChartKind::Load, ChartKind::Percentiles, ChartKind::Timeline],
-                ),
+                charts(&drawings, &[ChartKind::Load, ChartKind::Percentiles, ChartKind::Timeline]),
             ),
         ];
         parts.extend(tables::detail_tables(&groups));
@@ -289,16 +283,8 @@ fn charts(drawings: &Charts, chart_kinds: &[ChartKind]) -> Markup {
 }
 
 fn environment(environment: &Environment) -> Markup {
-    let Environment {
-        git,
-        rustc,
-        profile,
-        cpu,
-        cores,
-        kernel,
-        oversubscribed,
-        hosts,
-    } = environment;
+    let Environment { git, rustc, profile, cpu, cores, kernel, oversubscribed, hosts } =
+        environment;
     html! {
         table {
             tr { th scope="row" { "commit" } td.text { code { (git) } } }

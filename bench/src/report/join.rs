@@ -62,10 +62,7 @@ impl Report {
             return Err(JoinError::Search);
         }
         // Reports that were joined before have lower numbers.
-        let is_number_taken = self
-            .runs
-            .iter()
-            .any(|run| run.report_number >= Some(report_number));
+        let is_number_taken = self.runs.iter().any(|run| run.report_number >= Some(report_number));
         if is_number_taken || other.runs.iter().any(|run| run.report_number.is_some()) {
             return Err(JoinError::Mixed);
         }
@@ -101,12 +98,7 @@ impl Report {
         let unknown_properties = unknown_properties.join(", ");
         self.environment.oversubscribed = oversubscribed;
         for host in environment.hosts {
-            if !self
-                .environment
-                .hosts
-                .iter()
-                .any(|existing| existing.name == host.name)
-            {
+            if !self.environment.hosts.iter().any(|existing| existing.name == host.name) {
                 self.environment.hosts.push(host);
             }
         }
@@ -126,10 +118,7 @@ impl Report {
                     "report {report_number}: unknown, and perhaps different from the first: {unknown_properties}"
                 ));
             }
-            let repetitions = self
-                .runs
-                .iter()
-                .filter(|existing| is_repetition(existing, &run));
+            let repetitions = self.runs.iter().filter(|existing| is_repetition(existing, &run));
             run.repetition = u32::try_from(repetitions.count()).unwrap_or(u32::MAX);
             self.runs.push(run);
         }
@@ -143,15 +132,9 @@ fn settings(report: &Report) -> Vec<(&'static str, String)> {
     let run = report.runs.iter().find(|run| !run.is_baseline());
     let describe = |select: fn(&Run) -> String| run.map_or_else(|| UNKNOWN.to_owned(), select);
     let mut settings = vec![
-        (
-            "seconds of warm-up",
-            describe(|run| run.warmup_s.to_string()),
-        ),
+        ("seconds of warm-up", describe(|run| run.warmup_s.to_string())),
         ("seconds measured", describe(|run| run.seconds.to_string())),
-        (
-            "checked history",
-            describe(|run| run.check.is_some().to_string()),
-        ),
+        ("checked history", describe(|run| run.check.is_some().to_string())),
         ("system", describe(system)),
         // The environment is that of the clients' machine.
         ("place", describe(|run| run.placement.clone())),
@@ -168,9 +151,7 @@ fn system(run: &Run) -> String {
 /// The values of a flag in a command. For joined reports, the first command is used.
 fn flag_values(command: &str, flag: &str) -> String {
     let first_command = command.lines().next().unwrap_or_default();
-    let occurrences = flags_of(first_command)
-        .into_iter()
-        .filter(|(name, _)| *name == flag);
+    let occurrences = flags_of(first_command).into_iter().filter(|(name, _)| *name == flag);
     let values = occurrences.map(|(_, value)| match value.is_empty() {
         true => "given".to_owned(),
         false => value,
@@ -197,10 +178,7 @@ mod tests {
     fn report(payload: u32) -> Report {
         let sample = include_str!("../../testdata/report.json");
         let mut report: Report = serde_json::from_str(sample).unwrap();
-        let raft = Run {
-            payload,
-            ..report.runs[0].clone()
-        };
+        let raft = Run { payload, ..report.runs[0].clone() };
         let paxos = Run {
             algorithm: "paxos".into(),
             throughput_ops: raft.throughput_ops / 2.0,
@@ -250,12 +228,7 @@ mod tests {
         let mut joined = report(64);
         joined.join(other, 2, false).unwrap();
         assert_eq!(ranks(&joined), [2, 2, 0]);
-        assert!(
-            joined
-                .conclusions()
-                .concat()
-                .contains("With 2 participants, 90 % site keys: ")
-        );
+        assert!(joined.conclusions().concat().contains("With 2 participants, 90 % site keys: "));
     }
 
     #[test]
@@ -306,28 +279,16 @@ mod tests {
         let mut apply_apart = report(64);
         apply_apart.command.push_str(" --apply-apart");
         let mut short_report = report(64);
-        short_report
-            .runs
-            .iter_mut()
-            .for_each(|run| run.seconds = 2.0);
+        short_report.runs.iter_mut().for_each(|run| run.seconds = 2.0);
         let mut paused_report = report(64);
         paused_report.command.push_str(" --fault pause:1@1s+2s");
         let mut remote_report = report(64);
-        remote_report
-            .runs
-            .iter_mut()
-            .for_each(|run| run.placement = "nodes on db1".into());
+        remote_report.runs.iter_mut().for_each(|run| run.placement = "nodes on db1".into());
         let mut newer_report = report(64);
-        newer_report
-            .runs
-            .iter_mut()
-            .for_each(|run| run.load.version = 2);
+        newer_report.runs.iter_mut().for_each(|run| run.load.version = 2);
         for (other, differences) in [
             (newer_report, "load version 1 and 2"),
-            (
-                paused_report,
-                "--fault kill:leader@3s and kill:leader@3s pause:1@1s+2s",
-            ),
+            (paused_report, "--fault kill:leader@3s and kill:leader@3s pause:1@1s+2s"),
             (remote_report, "place same host and nodes on db1"),
             (delayed_report, "--commit-delay not given and 2ms"),
             (apply_apart, "--apply-apart not given and given"),
@@ -357,11 +318,7 @@ mod tests {
             report
         };
         for (mut joined, other, expected) in [
-            (
-                report_without_commit(64),
-                report_without_commit(1024),
-                "first: commit",
-            ),
+            (report_without_commit(64), report_without_commit(1024), "first: commit"),
             (report(64), report(1024), "first: changes since the commit"),
         ] {
             joined.join(other, 2, false).unwrap();

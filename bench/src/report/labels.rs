@@ -30,12 +30,7 @@ pub(super) fn rank_cell(group: &RunGroup<'_>) -> String {
 
 /// The settings that belong to a result's name.
 pub(super) fn describe_setting(run: &Run) -> String {
-    format!(
-        "{} × {}, {}",
-        node_count(run),
-        durability_name(run),
-        describe_load(run)
-    )
+    format!("{} × {}, {}", node_count(run), durability_name(run), describe_load(run))
 }
 
 /// Like `describe_setting`, but without the load, for tables that state it once for all rows.
@@ -62,23 +57,16 @@ pub(super) fn distinct_title(groups: &[RunGroup<'_>], run: &Run) -> String {
     let same_title_runs =
         runs.filter(|other| other.title() == title && other.rate_percent == run.rate_percent);
     let same_title_runs: Vec<_> = same_title_runs.collect();
-    let title = match same_title_runs
-        .iter()
-        .all(|other| placement_of(other) == placement_of(run))
-    {
+    let title = match same_title_runs.iter().all(|other| placement_of(other) == placement_of(run)) {
         true => title,
         false => format!("{title}, {}", placement_of(run)),
     };
-    let other_load_runs: Vec<_> = same_title_runs
-        .iter()
-        .filter(|other| describe_load(other) != describe_load(run))
-        .collect();
+    let other_load_runs: Vec<_> =
+        same_title_runs.iter().filter(|other| describe_load(other) != describe_load(run)).collect();
     if other_load_runs.is_empty() {
         return title;
     }
-    match other_load_runs
-        .iter()
-        .all(|other| describe_operations(other) == describe_operations(run))
+    match other_load_runs.iter().all(|other| describe_operations(other) == describe_operations(run))
     {
         true => format!("{title}, {}", describe_concurrency(run)),
         false => format!("{title}, {}", describe_load(run)),
@@ -103,18 +91,10 @@ pub(super) fn runs_with_reason(
             let name =
                 if all_runs.all(|run| matches(run) || !is_relevant(run) || run.title() != title) {
                     title
-                } else if group
-                    .runs
-                    .iter()
-                    .all(|run| matches(run) || !is_relevant(run))
-                {
+                } else if group.runs.iter().all(|run| matches(run) || !is_relevant(run)) {
                     distinct_title(groups, run)
                 } else {
-                    format!(
-                        "{}, repetition {}",
-                        distinct_title(groups, run),
-                        run.repetition
-                    )
+                    format!("{}, repetition {}", distinct_title(groups, run), run.repetition)
                 };
             if !run_names.contains(&name) {
                 run_names.push(name);
@@ -125,29 +105,18 @@ pub(super) fn runs_with_reason(
 }
 
 pub(super) fn has_reason(run: &Run, reason: &str) -> bool {
-    run.verdict
-        .reasons
-        .iter()
-        .any(|candidate| candidate == reason)
+    run.verdict.reasons.iter().any(|candidate| candidate == reason)
 }
 
 pub(super) fn describe_load(run: &Run) -> String {
-    format!(
-        "{}, {}",
-        describe_concurrency(run),
-        describe_operations(run)
-    )
+    format!("{}, {}", describe_concurrency(run), describe_operations(run))
 }
 
 /// Describes the concurrency or rate.
 pub(super) fn describe_concurrency(run: &Run) -> String {
     let concurrency = match run.rate {
         None => format!("{} clients closed", run.clients),
-        Some(rate) => format!(
-            "{} /s open, {} clients",
-            format_thousands(rate),
-            run.clients
-        ),
+        Some(rate) => format!("{} /s open, {} clients", format_thousands(rate), run.clients),
     };
     match conditions::sites_phrase(run) {
         sites if sites.is_empty() => concurrency,
@@ -157,17 +126,9 @@ pub(super) fn describe_concurrency(run: &Run) -> String {
 
 /// Describes the operations and the links.
 pub(super) fn describe_operations(run: &Run) -> String {
-    let link = run
-        .link
-        .as_ref()
-        .map(|link| format!(", {}", printable(link)))
-        .unwrap_or_default();
-    let mut phrases = vec![format!(
-        "{} B{}{}{link}",
-        run.payload,
-        describe_read_ratio(run),
-        describe_keys(run)
-    )];
+    let link = run.link.as_ref().map(|link| format!(", {}", printable(link))).unwrap_or_default();
+    let mut phrases =
+        vec![format!("{} B{}{}{link}", run.payload, describe_read_ratio(run), describe_keys(run))];
     phrases.extend(run.load.phrases());
     phrases.join(", ")
 }

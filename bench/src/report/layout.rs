@@ -22,12 +22,7 @@ impl Layout {
         key_column_count: usize,
         rows: Vec<Vec<String>>,
     ) -> Self {
-        Self {
-            header,
-            key_column_count,
-            rows,
-            secondary_columns: &[],
-        }
+        Self { header, key_column_count, rows, secondary_columns: &[] }
     }
 
     /// The table. Columns that do not fit follow in further tables, which repeat the keys.
@@ -48,9 +43,7 @@ impl Layout {
                 .rev()
                 .step_by(4)
                 .map(|max_chars| self.table(&columns, max_chars));
-            let table = tables
-                .find(fits)
-                .unwrap_or_else(|| self.table(&columns, MIN_WRAP_WIDTH));
+            let table = tables.find(fits).unwrap_or_else(|| self.table(&columns, MIN_WRAP_WIDTH));
             text.push_str(&format!("{table}\n"));
             remaining_columns.retain(|column| !columns.contains(column));
             if remaining_columns.is_empty() {
@@ -64,15 +57,11 @@ impl Layout {
     fn table(&self, columns: &[usize], max_chars: usize) -> Table {
         let wrap_cells = |row: &Vec<String>| -> Vec<String> {
             let visible_columns = (0..self.key_column_count).chain(columns.iter().copied());
-            visible_columns
-                .map(|column| wrap(&row[column], max_chars))
-                .collect()
+            visible_columns.map(|column| wrap(&row[column], max_chars)).collect()
         };
         let mut table = Table::new();
         table.load_style(presets::UTF8_BORDERS_ONLY);
-        table
-            .set_header(wrap_cells(&self.header))
-            .add_rows(self.rows.iter().map(wrap_cells));
+        table.set_header(wrap_cells(&self.header)).add_rows(self.rows.iter().map(wrap_cells));
         for column in table.column_iter_mut().skip(self.key_column_count) {
             column.set_cell_alignment(CellAlignment::Right);
         }
@@ -95,10 +84,7 @@ fn wrap(mut text: &str, max_chars: usize) -> String {
         let mut spaces = line.rmatch_indices(' ').map(|(offset, _)| offset);
         let space_offset =
             spaces.find(|offset| !line[..*offset].ends_with(|c: char| c.is_ascii_digit()));
-        let end = line
-            .rfind([',', '+', ':'])
-            .or(space_offset)
-            .map_or(end, |offset| offset + 1);
+        let end = line.rfind([',', '+', ':']).or(space_offset).map_or(end, |offset| offset + 1);
         lines.push(text[..end].trim_end());
         text = text[end..].trim_start();
     }
@@ -119,18 +105,10 @@ mod tests {
 
     #[test]
     fn wide_table_keeps_every_number_whole_and_repeats_its_keys() {
-        for key in [
-            "raft".to_owned(),
-            "東京".repeat(90),
-            "a long, long name ".repeat(9),
-        ] {
+        for key in ["raft".to_owned(), "東京".repeat(90), "a long, long name ".repeat(9)] {
             let numbers = (100..130).map(|number| format!("{number} 000 µs"));
             let mut row = vec!["key".to_owned(), key];
-            row.extend(
-                numbers
-                    .clone()
-                    .map(|number| format!("not quite as much as {number}")),
-            );
+            row.extend(numbers.clone().map(|number| format!("not quite as much as {number}")));
             let text = Layout::new(vec![String::new(); 32], 2, vec![row]).render();
             assert_fits(&text);
             assert_eq!(text.matches("key").count(), text.matches('┌').count());

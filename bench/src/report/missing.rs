@@ -36,9 +36,5 @@ pub(super) const fn unknown() -> f64 {
 
 /// One figure of a latency or a cost; `NaN` when it was not measured.
 pub(super) fn figure_or_nan<T: Default + PartialEq>(value: &T, select: impl Fn(&T) -> f64) -> f64 {
-    if *value == T::default() {
-        f64::NAN
-    } else {
-        select(value)
-    }
+    if *value == T::default() { f64::NAN } else { select(value) }
 }

@@ -100,10 +100,8 @@ impl Report {
     #[must_use]
     #[inline]
     pub fn to_json(&self) -> String {
-        let with_conclusions = study::WithConclusions {
-            conclusions: self.conclusions(),
-            rest: self,
-        };
+        let with_conclusions =
+            study::WithConclusions { conclusions: self.conclusions(), rest: self };
         let mut text = serde_json::to_string_pretty(&with_conclusions).expect("names are strings");
         text.push('\n');
         text
@@ -156,23 +154,15 @@ impl Report {
             false => dir.join("report.json"),
         };
         let bytes = fs::read(&path).map_err(file_error("read", &path))?;
-        let text = text::read(&bytes).map_err(|source| ReportError::Text {
-            path: path.clone(),
-            source,
-        })?;
-        let malformed_error = |source| ReportError::Malformed {
-            path: path.clone(),
-            source,
-        };
+        let text = text::read(&bytes)
+            .map_err(|source| ReportError::Text { path: path.clone(), source })?;
+        let malformed_error = |source| ReportError::Malformed { path: path.clone(), source };
         // The schema is checked first: errors about the fields of another schema would only confuse.
         let value: serde_json::Value = serde_json::from_str(&text).map_err(malformed_error)?;
         match value.get("schema").and_then(serde_json::Value::as_u64) {
             Some(schema) if schema != u64::from(SCHEMA) => {
                 let schema = u32::try_from(schema).unwrap_or(u32::MAX);
-                Err(ReportError::Schema {
-                    path,
-                    found: schema,
-                })
+                Err(ReportError::Schema { path, found: schema })
             }
             // Parse the text again: `value` silently keeps the last of two duplicate fields,
             // whereas this reports the line.
@@ -189,11 +179,7 @@ impl Report {
             return dir.join("report.html");
         }
         let is_json = dir.extension().is_some_and(|extension| extension == "json");
-        let name = if is_json {
-            dir.with_extension("")
-        } else {
-            dir.to_owned()
-        };
+        let name = if is_json { dir.with_extension("") } else { dir.to_owned() };
         let mut name = name.into_os_string();
         name.push(".html");
         name.into()
@@ -222,10 +208,7 @@ impl Report {
         let groups = group::groups(self);
         let sweep_svg = sweep::Sweep::of(&groups)
             .and_then(|sweep| sweep::render_file(&sweep, &sweep.figures()[..2]));
-        let svg_texts = Charts::of(&groups)
-            .svg_files()
-            .into_iter()
-            .chain([sweep_svg]);
+        let svg_texts = Charts::of(&groups).svg_files().into_iter().chain([sweep_svg]);
         for (suffix, text) in drawing::FILE_SUFFIXES.into_iter().zip(svg_texts) {
             let path = Self::chart_path(dir, suffix);
             match text {
@@ -251,10 +234,7 @@ impl Run {
     /// Whether the run's figures may be shown. They may not if it violated a safety property.
     #[must_use]
     pub fn is_safe(&self) -> bool {
-        !self
-            .check
-            .as_ref()
-            .is_some_and(model::CheckReport::is_broken)
+        !self.check.as_ref().is_some_and(model::CheckReport::is_broken)
     }
 
     /// Whether it has figures. A run that was aborted or violated a safety property has none, and
@@ -312,9 +292,7 @@ fn remove_if_exists(path: &Path) -> Result<(), ReportError> {
 /// does not match.
 fn is_run_file_name(name: &str) -> bool {
     let is_number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-    let stem = RUN_FILE_SUFFIXES
-        .iter()
-        .find_map(|suffix| name.strip_suffix(suffix));
+    let stem = RUN_FILE_SUFFIXES.iter().find_map(|suffix| name.strip_suffix(suffix));
     let parts = stem.and_then(|stem| {
         let (run_index, rest) = stem.split_once('-')?;
         let (algorithm, repetition) = rest.rsplit_once('-')?;
@@ -329,13 +307,7 @@ fn is_run_file_name(name: &str) -> bool {
 fn timeline_csv(run: &Run) -> String {
     let mut text = String::from("second,operations,p50_us,p99_us,max_us\n");
     for point in &run.timeline {
-        let model::TimelinePoint {
-            second,
-            operations,
-            p50,
-            p99,
-            max,
-        } = point;
+        let model::TimelinePoint { second, operations, p50, p99, max } = point;
         // No operation ended in this second. Leave the cell empty, because the latency was not
         // zero.
         let [p50, p99, max] = [p50, p99, max].map(|microseconds| match microseconds {
@@ -357,11 +329,7 @@ pub fn write(path: &Path, text: &str) -> Result<(), ReportError> {
 
 fn file_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ReportError {
     let path = path.to_owned();
-    move |source| ReportError::File {
-        action,
-        path,
-        source,
-    }
+    move |source| ReportError::File { action, path, source }
 }
 
 #[cfg(test)]

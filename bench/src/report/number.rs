@@ -25,11 +25,7 @@ pub(super) fn format_thousands(number: f64) -> String {
         }
         text.push(digit);
     }
-    if number <= -0.5 {
-        format!("-{text}")
-    } else {
-        text
-    }
+    if number <= -0.5 { format!("-{text}") } else { text }
 }
 
 /// Operations per second. A low rate keeps a decimal, so that some progress never shows as none.
@@ -99,12 +95,7 @@ pub(super) fn join_with_and(items: &[String]) -> String {
 
 /// A value with its confidence interval: `1 200 [1 100, 1 250]`.
 pub(super) fn with_range(value: f64, low: f64, high: f64) -> String {
-    format!(
-        "{} [{}, {}]",
-        format_rate(value),
-        format_rate(low),
-        format_rate(high)
-    )
+    format!("{} [{}, {}]", format_rate(value), format_rate(low), format_rate(high))
 }
 
 #[cfg(test)]
@@ -118,18 +109,11 @@ mod tests {
         assert_eq!(format_thousands(1_234_567.0), "1 234 567");
         assert_eq!(format_thousands(-1_000.0), "-1 000");
         assert_eq!(micros(574.0), "574 µs");
-        for unknown in [
-            format_thousands(f64::NAN),
-            micros(f64::NAN),
-            decimals(f64::NAN, 2),
-        ] {
+        for unknown in [format_thousands(f64::NAN), micros(f64::NAN), decimals(f64::NAN, 2)] {
             assert_eq!(unknown, "–");
         }
         assert_eq!(micros(2_100.0), "2.10 ms");
         assert_eq!(micros(1_000_000.0), "1.00 s");
-        assert_eq!(
-            with_range(1_200.0, 1_100.0, 1_250.0),
-            "1 200 [1 100, 1 250]"
-        );
+        assert_eq!(with_range(1_200.0, 1_100.0, 1_250.0), "1 200 [1 100, 1 250]");
     }
 }

@@ -9,15 +9,8 @@ use super::{
 };
 
 /// The columns of [`rows`]. The first three contain text.
-pub(super) const COLUMNS: [&str; 7] = [
-    "algorithm",
-    "fault",
-    "clients",
-    "writes",
-    "reads",
-    "nodes",
-    "in doubt",
-];
+pub(super) const COLUMNS: [&str; 7] =
+    ["algorithm", "fault", "clients", "writes", "reads", "nodes", "in doubt"];
 
 /// Explains the columns.
 pub(super) const LEGEND: &str = "Outages of writes and reads as the clients saw them, the time until the nodes committed again, \
@@ -38,11 +31,7 @@ fn median_duration_text(
     select: impl Fn(&FaultReport) -> Option<f64>,
 ) -> String {
     let run = group.first();
-    summary::format_outage(
-        run,
-        &run.faults[fault_index],
-        median(group, fault_index, select),
-    )
+    summary::format_outage(run, &run.faults[fault_index], median(group, fault_index, select))
 }
 
 fn outage_ms(outage: Option<Outage>) -> Option<f64> {
@@ -54,10 +43,8 @@ fn in_doubt_text(group: &RunGroup<'_>, fault_index: usize) -> Option<String> {
     fn nonempty_in_doubt(report: &FaultReport) -> Option<InDoubt> {
         report.in_doubt.filter(|in_doubt| in_doubt.transactions > 0)
     }
-    let lock_count = median(group, fault_index, |report| {
-        Some(nonempty_in_doubt(report)?.locks as f64)
-    })
-    .round();
+    let lock_count =
+        median(group, fault_index, |report| Some(nonempty_in_doubt(report)?.locks as f64)).round();
     let duration_text = median_duration_text(group, fault_index, |report| {
         Some(nonempty_in_doubt(report)?.ms.unwrap_or(f64::INFINITY))
     });
@@ -68,11 +55,7 @@ fn in_doubt_text(group: &RunGroup<'_>, fault_index: usize) -> Option<String> {
 /// A sentence about the time in doubt after a fault, with a leading space; empty if there was none.
 pub(super) fn in_doubt_sentence(groups: &[&RunGroup<'_>], fault_index: usize) -> String {
     let times = groups.iter().filter_map(|group| {
-        Some(format!(
-            "{} with {}",
-            in_doubt_text(group, fault_index)?,
-            group.first().title()
-        ))
+        Some(format!("{} with {}", in_doubt_text(group, fault_index)?, group.first().title()))
     });
     match times.collect::<Vec<_>>().join(", ") {
         empty if empty.is_empty() => empty,
@@ -136,10 +119,7 @@ mod tests {
     fn an_unfinished_outage_differs_from_an_unmeasured_outage() {
         let mut report: Report =
             serde_json::from_str(include_str!("../../testdata/report.json")).unwrap();
-        assert!(
-            rows(&groups(&report)).is_empty(),
-            "an old report has no such figures"
-        );
+        assert!(rows(&groups(&report)).is_empty(), "an old report has no such figures");
         report.runs.truncate(1);
         report.runs[0].seconds = 8.0;
         let fault = &mut report.runs[0].faults[0];
@@ -150,23 +130,13 @@ mod tests {
             writes: Some(Outage { ms: None }),
             reads: None,
         }];
-        fault.in_doubt = Some(InDoubt {
-            transactions: 4,
-            locks: 8,
-            ms: None,
-        });
+        fault.in_doubt = Some(InDoubt { transactions: 4, locks: 8, ms: None });
         let groups = groups(&report);
         let rows = rows(&groups);
-        assert_eq!(
-            rows[0].1[2..],
-            ["all", "230 ms", "–", "15 ms", "> 5000 ms (8 locks)"]
-        );
+        assert_eq!(rows[0].1[2..], ["all", "230 ms", "–", "15 ms", "> 5000 ms (8 locks)"]);
         assert_eq!(rows[1].1[2..5], ["canada", "> 5000 ms", "–"]);
         for output in [report.to_text(), report.plain_html()] {
-            assert!(
-                output.contains("canada") && output.contains("(8 locks)"),
-                "{output}"
-            );
+            assert!(output.contains("canada") && output.contains("(8 locks)"), "{output}");
         }
     }
 }

@@ -32,12 +32,7 @@ impl<'a> SearchResult<'a> {
     pub(super) fn rate_text(&self) -> String {
         let is_limit_unknown = self.is_limit_unknown();
         let Some(rate) = self.rate else {
-            return if is_limit_unknown {
-                "not measured"
-            } else {
-                "none held"
-            }
-            .to_owned();
+            return if is_limit_unknown { "not measured" } else { "none held" }.to_owned();
         };
         let text = match self.range {
             (low, high) if low < high => with_range(rate, low, high),
@@ -65,17 +60,11 @@ impl<'a> SearchResult<'a> {
     pub(super) fn stop_reason(&self) -> Option<String> {
         let step = limiting_step(self.deciding_search()?)?;
         let description = match step {
-            SearchStep {
-                is_sustained: true, ..
-            } => return None,
+            SearchStep { is_sustained: true, .. } => return None,
             step if step.is_measured() => "did not hold",
             _ => "could not be measured",
         };
-        Some(format!(
-            "{} /s {description}: {}",
-            format_thousands(step.rate),
-            step.reason
-        ))
+        Some(format!("{} /s {description}: {}", format_thousands(step.rate), step.reason))
     }
 
     /// The repetition that determines the result.
@@ -97,10 +86,7 @@ fn limiting_step(search: &Search) -> Option<&SearchStep> {
         // A search without a result ended at its last step.
         return search.steps.last();
     };
-    let failed_steps = search
-        .steps
-        .iter()
-        .filter(|step| !step.is_sustained && step.rate > rate);
+    let failed_steps = search.steps.iter().filter(|step| !step.is_sustained && step.rate > rate);
     // Each rate is tried twice. Prefer the attempt that measured it.
     failed_steps.min_by(|a, b| {
         let by_rate = a.rate.total_cmp(&b.rate);
@@ -135,10 +121,7 @@ fn max_possible_rate(search: &Search) -> f64 {
 pub(super) fn search_results(report: &Report) -> Vec<SearchResult<'_>> {
     let mut results: Vec<SearchResult<'_>> = Vec::new();
     for search in &report.searches {
-        match results
-            .iter_mut()
-            .find(|result| result.algorithm == search.algorithm)
-        {
+        match results.iter_mut().find(|result| result.algorithm == search.algorithm) {
             Some(result) => result.searches.push(search),
             None => results.push(SearchResult {
                 algorithm: &search.algorithm,
@@ -225,60 +208,38 @@ mod tests {
             serde_json::from_str(include_str!("../../testdata/report.json")).unwrap();
         report.searches = searches;
         let results = search_results(&report);
-        (
-            results[0].rate_text(),
-            results[0].stop_reason().unwrap_or_default(),
-        )
+        (results[0].rate_text(), results[0].stop_reason().unwrap_or_default())
     }
 
     #[test]
     fn missed_bound_is_distinguished_from_failed_measurement() {
         let (slow_reason, starved_reason) = ("p99 is 12000 µs", STARVED_REASON);
-        let sustained_search = search(
-            Some(500.0),
-            &[(900.0, starved_reason), (500.0, ""), (600.0, slow_reason)],
-        );
-        let inconclusive_search = search(
-            Some(500.0),
-            &[(900.0, slow_reason), (500.0, ""), (600.0, starved_reason)],
-        );
+        let sustained_search =
+            search(Some(500.0), &[(900.0, starved_reason), (500.0, ""), (600.0, slow_reason)]);
+        let inconclusive_search =
+            search(Some(500.0), &[(900.0, slow_reason), (500.0, ""), (600.0, starved_reason)]);
         let unsustained_search = search(None, &[(900.0, starved_reason), (450.0, slow_reason)]);
         let unmeasured_search = search(None, &[(900.0, slow_reason), (450.0, starved_reason)]);
         let expected = |rate: &str, stop_reason: &str| (rate.to_owned(), stop_reason.to_owned());
         let limited_by_system = expected("500", "600 /s did not hold: p99 is 12000 µs");
         let limited_by_clients = "600 /s could not be measured: starved: free clients";
         let limited_by_clients = expected("at least 500", limited_by_clients);
-        assert_eq!(
-            render_result(vec![sustained_search.clone()]),
-            limited_by_system
-        );
-        assert_eq!(
-            render_result(vec![inconclusive_search.clone()]),
-            limited_by_clients
-        );
+        assert_eq!(render_result(vec![sustained_search.clone()]), limited_by_system);
+        assert_eq!(render_result(vec![inconclusive_search.clone()]), limited_by_clients);
         assert_eq!(
             render_result(vec![sustained_search, inconclusive_search]),
             limited_by_clients,
             "one of two"
         );
         let without_rate = expected("none held", "450 /s did not hold: p99 is 12000 µs");
-        assert_eq!(
-            render_result(vec![unsustained_search.clone()]),
-            without_rate
-        );
+        assert_eq!(render_result(vec![unsustained_search.clone()]), without_rate);
         let stop_reason = "450 /s could not be measured: starved: free clients";
         assert_eq!(
             render_result(vec![unmeasured_search.clone()]),
             expected("not measured", stop_reason)
         );
-        assert_eq!(
-            render_result(vec![unmeasured_search, unsustained_search]),
-            without_rate
-        );
-        assert_eq!(
-            render_result(vec![search(None, &[])]),
-            expected("not measured", "")
-        );
+        assert_eq!(render_result(vec![unmeasured_search, unsustained_search]), without_rate);
+        assert_eq!(render_result(vec![search(None, &[])]), expected("not measured", ""));
     }
 
     #[test]
@@ -297,11 +258,7 @@ mod tests {
     /// Other programs on the machine can invalidate an attempt.
     #[test]
     fn valid_attempt_counts_when_a_rate_is_tried_twice() {
-        let attempts = [
-            (500.0, ""),
-            (600.0, "p99 is 12000 µs"),
-            (600.0, STARVED_REASON),
-        ];
+        let attempts = [(500.0, ""), (600.0, "p99 is 12000 µs"), (600.0, STARVED_REASON)];
         assert_eq!(render_result(vec![search(Some(500.0), &attempts)]).0, "500");
     }
 

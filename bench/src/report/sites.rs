@@ -107,9 +107,7 @@ impl Column {
                 statistic,
             })
         });
-        columns
-            .filter(|column| rows.iter().any(|(_, row)| !column.value(row).is_nan()))
-            .collect()
+        columns.filter(|column| rows.iter().any(|(_, row)| !column.value(row).is_nan())).collect()
     }
 
     pub(super) fn value(&self, row: &SiteRow) -> f64 {
@@ -132,11 +130,7 @@ pub(super) fn rows<'a>(groups: &[&'a RunGroup<'a>]) -> Vec<(&'a RunGroup<'a>, Si
     let mut rows: Vec<_> = groups
         .iter()
         .filter(is_shown)
-        .flat_map(|group| {
-            SiteRow::of_group(group)
-                .into_iter()
-                .map(move |row| (*group, row))
-        })
+        .flat_map(|group| SiteRow::of_group(group).into_iter().map(move |row| (*group, row)))
         .collect();
     let site_order: Vec<String> = rows.iter().map(|(_, row)| row.name.clone()).collect();
     rows.sort_by_key(|(_, row)| site_order.iter().position(|name| *name == row.name));

@@ -88,10 +88,7 @@ impl<'a> Study<'a> {
     /// A study that was started with `command`.
     #[must_use]
     pub const fn new(command: &'a str, experiments: &'a [Experiment]) -> Self {
-        Self {
-            command,
-            experiments,
-        }
+        Self { command, experiments }
     }
 
     /// The HTML page.
@@ -158,14 +155,10 @@ impl<'a> Study<'a> {
                 document.answers.insert(&experiment.name, answer.text);
             }
             let conclusions = experiment.report.conclusions();
-            let titled_conclusions = conclusions
-                .iter()
-                .map(|text| format!("{}: {text}", experiment.title));
+            let titled_conclusions =
+                conclusions.iter().map(|text| format!("{}: {text}", experiment.title));
             document.conclusions.extend(titled_conclusions);
-            document.studies.push(WithConclusions {
-                conclusions,
-                rest: experiment,
-            });
+            document.studies.push(WithConclusions { conclusions, rest: experiment });
         }
         serde_json::to_string_pretty(&document).expect("all keys are strings") + "\n"
     }
@@ -184,10 +177,7 @@ fn header(answer: &Answer<'_>) -> impl Iterator<Item = String> {
 
 fn rows(answer: &Answer<'_>) -> impl Iterator<Item = Vec<String>> {
     answer.rows.iter().enumerate().map(|(index, run)| {
-        let cells = answer
-            .columns
-            .iter()
-            .map(|column| column.cells[index].text.clone());
+        let cells = answer.columns.iter().map(|column| column.cells[index].text.clone());
         [run.title()].into_iter().chain(cells).collect()
     })
 }

@@ -63,9 +63,7 @@ pub(super) fn widest_gap(group: &RunGroup<'_>) -> Option<LatencyGap> {
     if group.first().is_baseline() {
         return None;
     }
-    let widest = gaps(group)?
-        .into_iter()
-        .max_by(|a, b| a.ratio().total_cmp(&b.ratio()))?;
+    let widest = gaps(group)?.into_iter().max_by(|a, b| a.ratio().total_cmp(&b.ratio()))?;
     (widest.ratio() >= MIN_REPORTED_GAP_FACTOR).then_some(widest)
 }
 
@@ -83,9 +81,8 @@ pub(super) fn recovery_phases(fault: &FaultReport) -> Option<[(&'static str, Opt
 /// The phases of a recovery as a sentence: `kill leader (node 1): detect 250 ms, elect 10 ms, …`.
 pub(super) fn recovery_sentence(fault: &FaultReport) -> Option<String> {
     let phases = recovery_phases(fault)?.into_iter();
-    let phases: Vec<_> = phases
-        .filter_map(|(name, ms)| Some(format!("{name} {:.0} ms", ms?)))
-        .collect();
+    let phases: Vec<_> =
+        phases.filter_map(|(name, ms)| Some(format!("{name} {:.0} ms", ms?))).collect();
     let resolution_ms = fault.recovery?.resolution_ms;
     Some(format!(
         "{}: {} (known to {resolution_ms:.0} ms)",
@@ -110,9 +107,7 @@ pub(super) fn format_outage(run: &Run, fault: &FaultReport, ms: f64) -> String {
 pub(super) fn format_outages(group: &RunGroup<'_>) -> String {
     let run = group.first();
     let outages = run.faults.iter().zip(group.outages());
-    let outage_texts: Vec<_> = outages
-        .map(|(fault, ms)| format_outage(run, fault, ms))
-        .collect();
+    let outage_texts: Vec<_> = outages.map(|(fault, ms)| format_outage(run, fault, ms)).collect();
     outage_texts.join(", ")
 }
 
@@ -124,36 +119,17 @@ pub(super) fn percentile_footnotes(groups: &[RunGroup<'_>]) -> Vec<&'static str>
     let has_lower_bound = any_group(|group| {
         let percentile_text =
             |quantile| group.percentile(quantile, |run| Some(run.latency_us), |l| l.max);
-        [0.5, 0.9, 0.99, 0.999]
-            .map(percentile_text)
-            .concat()
-            .contains('≥')
+        [0.5, 0.9, 0.99, 0.999].map(percentile_text).concat().contains('≥')
     });
     let notes = [
-        (
-            has_many_aborts,
-            "*: only of the transactions that committed; many were aborted",
-        ),
-        (
-            has_lower_bound,
-            "≥: clients gave up at their timeout, so the true latency is longer",
-        ),
+        (has_many_aborts, "*: only of the transactions that committed; many were aborted"),
+        (has_lower_bound, "≥: clients gave up at their timeout, so the true latency is longer"),
     ];
-    notes
-        .into_iter()
-        .filter(|note| note.0)
-        .map(|note| note.1)
-        .collect()
+    notes.into_iter().filter(|note| note.0).map(|note| note.1).collect()
 }
 
 /// `kill leader (node 1) at 3.00 s`.
 pub(super) fn describe_fault(fault: &FaultReport) -> String {
     let node = fault.node.map(|node| format!(" (node {node})"));
-    format!(
-        "{} {}{} at {:.2} s",
-        fault.kind,
-        fault.target,
-        node.unwrap_or_default(),
-        fault.at_s
-    )
+    format!("{} {}{} at {:.2} s", fault.kind, fault.target, node.unwrap_or_default(), fault.at_s)
 }

@@ -110,10 +110,8 @@ impl<'a> Sweep<'a> {
         let swept_settings = groups.iter().flat_map(|group| &group.first().swept);
         let mut axes = swept_settings.copied().collect::<Vec<_>>();
         axes.dedup();
-        let mut sweeps = axes
-            .into_iter()
-            .chain(FALLBACK_AXES)
-            .map(|axis| Self::along(groups, axis));
+        let mut sweeps =
+            axes.into_iter().chain(FALLBACK_AXES).map(|axis| Self::along(groups, axis));
         sweeps.find(|sweep| !sweep.panels.is_empty())
     }
 
@@ -143,27 +141,15 @@ impl<'a> Sweep<'a> {
             };
             let panel = find_or_push(&mut panels, |panel| panel.label == label, new_panel);
             find_or_push(&mut panel.values, |existing| *existing == value, || value);
-            let new_series = || Series {
-                name: name.clone(),
-                style,
-                points: Vec::new(),
-            };
+            let new_series = || Series { name: name.clone(), style, points: Vec::new() };
             let series = find_or_push(&mut panel.series, |series| series.name == name, new_series);
-            find_or_push(
-                &mut series.points,
-                |point| point.0 == value,
-                || (value, group),
-            );
+            find_or_push(&mut series.points, |point| point.0 == value, || (value, group));
         }
         panels.retain(|panel| panel.series.iter().any(|series| series.points.len() > 1));
         for panel in &mut panels {
             panel.values.sort_by(f64::total_cmp);
         }
-        Self {
-            axis,
-            panels,
-            legend,
-        }
+        Self { axis, panels, legend }
     }
 
     /// Whether a group is at the lowest and at the highest value of its series. Both, if it is in none.
@@ -206,14 +192,8 @@ impl<'a> Sweep<'a> {
                 self.groups().any(|group| group.runs.len() > 1),
                 "Vertical bars: range of the repetitions.",
             ),
-            (
-                self.groups().any(|group| group.livelock_count() > 0),
-                "×: livelock.",
-            ),
-            (
-                self.groups().any(|group| !group.is_valid()),
-                "Invalid runs are not drawn.",
-            ),
+            (self.groups().any(|group| group.livelock_count() > 0), "×: livelock."),
+            (self.groups().any(|group| !group.is_valid()), "Invalid runs are not drawn."),
         ];
         let marks = marks.into_iter().filter(|(is_used, _)| *is_used);
         marks.map(|(_, text)| text).collect::<Vec<_>>().join(" ")

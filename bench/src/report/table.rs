@@ -55,10 +55,7 @@ impl Report {
     pub fn to_text(&self) -> String {
         let groups = groups(self);
         let conclusions = conclusions::from_groups(self, &groups);
-        let mut text: String = conclusions
-            .iter()
-            .map(|text| wrap_paragraph(text, "- "))
-            .collect();
+        let mut text: String = conclusions.iter().map(|text| wrap_paragraph(text, "- ")).collect();
         text.push('\n');
         text.push_str(&comparison_table(&groups));
         if let Some(range_description_text) = range_description(&groups) {
@@ -164,18 +161,8 @@ fn contention_table(groups: &[RunGroup<'_>]) -> String {
     let visible_groups = sorted(groups).into_iter();
     let visible_groups =
         visible_groups.filter(|group| group.is_safe() && !group.first().is_baseline());
-    let header = [
-        "contention",
-        "goodput/s",
-        "retries/op",
-        "longest stall",
-        "fairness",
-    ];
-    table_of(
-        header.map(String::from).into(),
-        1,
-        visible_groups.map(to_row).collect(),
-    )
+    let header = ["contention", "goodput/s", "retries/op", "longest stall", "fairness"];
+    table_of(header.map(String::from).into(), 1, visible_groups.map(to_row).collect())
 }
 
 /// Latency by the clients' location, if they have one.
@@ -201,12 +188,9 @@ fn idle_cpu_line(groups: &[RunGroup<'_>]) -> String {
     // The preceding load does not matter to idle nodes, so a sweep shows each cluster once.
     let mut seen_clusters = SortedSet::new();
     let mut usages = Vec::new();
-    let measured_groups = groups
-        .iter()
-        .filter(|group| group.idle_cpu_text().is_some());
-    let placements: SortedSet<_> = measured_groups
-        .map(|group| placement_of(group.first()))
-        .collect();
+    let measured_groups = groups.iter().filter(|group| group.idle_cpu_text().is_some());
+    let placements: SortedSet<_> =
+        measured_groups.map(|group| placement_of(group.first())).collect();
     let has_one_placement = placements.len() == 1;
     for group in groups {
         let run = group.first();
@@ -222,10 +206,7 @@ fn idle_cpu_line(groups: &[RunGroup<'_>]) -> String {
     }
     match usages.is_empty() {
         true => String::new(),
-        false => format!(
-            "CPU of all nodes when idle: {} of a core\n",
-            usages.join(", ")
-        ),
+        false => format!("CPU of all nodes when idle: {} of a core\n", usages.join(", ")),
     }
 }
 
@@ -240,17 +221,9 @@ fn search_table(report: &Report) -> String {
     let percents: Vec<u32> = result_with_most_shares
         .map(|result| result.shares.iter().map(|share| share.percent).collect())
         .unwrap_or_default();
-    let share_headers = percents
-        .iter()
-        .map(|percent| format!("p50, p99 at {percent} %"));
-    let rate_header = format!(
-        "ops/s with p99 within {}",
-        micros(first_result.bound_us as f64)
-    );
-    let header = ["algorithm".to_owned(), rate_header]
-        .into_iter()
-        .chain(share_headers)
-        .collect();
+    let share_headers = percents.iter().map(|percent| format!("p50, p99 at {percent} %"));
+    let rate_header = format!("ops/s with p99 within {}", micros(first_result.bound_us as f64));
+    let header = ["algorithm".to_owned(), rate_header].into_iter().chain(share_headers).collect();
     for result in &results {
         let cells = percents.iter().map(|percent| {
             let mut shares = result.shares.iter();
@@ -281,9 +254,7 @@ fn verdict_notes(groups: &[RunGroup<'_>]) -> String {
                 warnings.insert(reason);
             } else {
                 let (name, repetition) = (distinct_title(groups, run), run.repetition);
-                text.push_str(&format!(
-                    "invalid: {name}, repetition {repetition}: {reason}\n"
-                ));
+                text.push_str(&format!("invalid: {name}, repetition {repetition}: {reason}\n"));
             }
         }
     }

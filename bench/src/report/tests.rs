@@ -21,22 +21,13 @@ fn rows(text: &str) -> impl Iterator<Item = &str> {
 
 fn histogram() -> String {
     let second = Duration::from_secs(1);
-    let mut recorder = Recorder::new(Window {
-        warmup: Duration::ZERO,
-        measured: second,
-        timeout: second,
-    });
+    let mut recorder =
+        Recorder::new(Window { warmup: Duration::ZERO, measured: second, timeout: second });
     for i in 1..=1_000 {
         let (intended, ended_at) = (Duration::ZERO, Duration::from_micros(i));
         let kind = Kind::Write;
         let outcome = Outcome::Done;
-        recorder.record(&Sample {
-            intended,
-            started: intended,
-            ended: ended_at,
-            kind,
-            outcome,
-        });
+        recorder.record(&Sample { intended, started: intended, ended: ended_at, kind, outcome });
     }
     recorder.measured().histogram
 }
@@ -44,25 +35,12 @@ fn histogram() -> String {
 /// One valid run, its baseline, one that misses its rate, one that broke a safety property.
 fn report() -> Report {
     let mut report = sample();
-    let valid_run = Run {
-        histogram: histogram(),
-        ..report.runs[0].clone()
-    };
-    let echo_run = Run {
-        algorithm: "echo".into(),
-        throughput_ops: 40_000.0,
-        ..valid_run.clone()
-    };
-    let mut starved_run = Run {
-        histogram: histogram(),
-        ..report.runs[1].clone()
-    };
+    let valid_run = Run { histogram: histogram(), ..report.runs[0].clone() };
+    let echo_run = Run { algorithm: "echo".into(), throughput_ops: 40_000.0, ..valid_run.clone() };
+    let mut starved_run = Run { histogram: histogram(), ..report.runs[1].clone() };
     starved_run.throughput_ops = 99_999.0;
-    let mut unsafe_run = Run {
-        algorithm: "paxos".into(),
-        throughput_ops: 77_777.0,
-        ..valid_run.clone()
-    };
+    let mut unsafe_run =
+        Run { algorithm: "paxos".into(), throughput_ops: 77_777.0, ..valid_run.clone() };
     let detail = "a stale read <of key 1>".into();
     unsafe_run.check = Some(CheckReport {
         kind: "linearizable".into(),
@@ -84,10 +62,7 @@ fn runs_with_different_group_counts_are_distinct_measurements() {
     assert!(!text.contains("groups"), "one group is not mentioned");
     report.runs[0].split = Split::Groups(48);
     let text = report.to_json();
-    assert!(
-        text.contains("\"placement\": \"same host\",\n      \"groups\": 48"),
-        "{text}"
-    );
+    assert!(text.contains("\"placement\": \"same host\",\n      \"groups\": 48"), "{text}");
     let parsed: Report = serde_json::from_str(&text).unwrap();
     assert_eq!(parsed.runs[0], report.runs[0]);
     assert_eq!(parsed.runs[0].title(), "raft, 48 groups");
@@ -107,14 +82,8 @@ fn idle_cpu_time_has_a_json_field_and_a_table_column() {
     let parsed: Report = serde_json::from_str(&text).unwrap();
     assert_eq!(parsed, report);
     let table = report.to_text();
-    assert!(
-        table.contains("when idle: raft 1.5 % of a core\n"),
-        "{table}"
-    );
-    assert!(
-        !table.contains("idle: all nodes"),
-        "it is no warning: {table}"
-    );
+    assert!(table.contains("when idle: raft 1.5 % of a core\n"), "{table}");
+    assert!(!table.contains("idle: all nodes"), "it is no warning: {table}");
     assert!(!old_report.to_text().contains("when idle"));
     // Idle CPU usage is compared only if both reports include it.
     let idle_change = |old_report: &Report, new_report: &Report| {
@@ -131,18 +100,12 @@ fn idle_cpu_time_has_a_json_field_and_a_table_column() {
 #[test]
 fn page_loads_no_external_resources() {
     let page = report().plain_html();
-    for reference in [
-        "http:", "https:", "//", "<script", "<link", "@import", "url(",
-    ] {
+    for reference in ["http:", "https:", "//", "<script", "<link", "@import", "url("] {
         assert!(!page.contains(reference), "{reference}");
     }
     assert!(page.contains("prefers-color-scheme: dark"));
     assert_eq!(page.matches("<svg").count(), 3);
-    assert_eq!(
-        page.matches("aria-label=").count(),
-        3 + 4,
-        "charts and tables have names"
-    );
+    assert_eq!(page.matches("aria-label=").count(), 3 + 4, "charts and tables have names");
 }
 
 /// Several loads result from `cluster --clients 8,64` and from joined reports.
@@ -170,16 +133,9 @@ fn invalid_load_is_named_among_several() {
 fn a_warning_names_its_runs_unless_all_runs_share_the_warning() {
     let mut report = report();
     let run = |algorithm: &str, clients, repetition, warnings: &[&str]| {
-        let mut run = Run {
-            algorithm: algorithm.into(),
-            clients,
-            repetition,
-            ..report.runs[0].clone()
-        };
-        run.verdict.reasons = warnings
-            .iter()
-            .map(|warning| (*warning).to_owned())
-            .collect();
+        let mut run =
+            Run { algorithm: algorithm.into(), clients, repetition, ..report.runs[0].clone() };
+        run.verdict.reasons = warnings.iter().map(|warning| (*warning).to_owned()).collect();
         run
     };
     let runs = vec![
@@ -198,10 +154,7 @@ fn a_warning_names_its_runs_unless_all_runs_share_the_warning() {
         "raft, 1 clients closed: both of a load",
         "paxos: paxos alone",
     ] {
-        assert!(
-            table.contains(&format!("\nwarning: {warning}\n")),
-            "{table}"
-        );
+        assert!(table.contains(&format!("\nwarning: {warning}\n")), "{table}");
         assert!(page.contains(&format!(">{warning}<")), "{page}");
     }
 }
@@ -243,26 +196,15 @@ fn invalid_runs_and_baselines_are_shown_and_never_ranked() {
     }
     assert!(line(" twophase ").contains("invalid"), "{text}");
     assert!(line(" twophase ").contains("99 999"), "{text}");
-    assert!(
-        text.contains("oversubscribed: 5 busy processes on 2 cores"),
-        "{text}"
-    );
+    assert!(text.contains("oversubscribed: 5 busy processes on 2 cores"), "{text}");
 }
 
 #[test]
 fn repetitions_are_one_row_with_an_interval() {
     let mut report = report();
     let run = report.runs[0].clone();
-    let repeat_run = |repetition, throughput_ops| Run {
-        repetition,
-        throughput_ops,
-        ..run.clone()
-    };
-    report.runs = vec![
-        repeat_run(0, 9_000.0),
-        repeat_run(1, 10_000.0),
-        repeat_run(2, 11_000.0),
-    ];
+    let repeat_run = |repetition, throughput_ops| Run { repetition, throughput_ops, ..run.clone() };
+    report.runs = vec![repeat_run(0, 9_000.0), repeat_run(1, 10_000.0), repeat_run(2, 11_000.0)];
     let text = report.to_text();
     assert_eq!(
         rows(&text).filter(|row| row.contains(" raft ")).count(),
@@ -296,16 +238,10 @@ fn response_and_service_time_of_an_open_loop_stand_side_by_side() {
     let expected = "p99 counted from the intended start is 812.00 ms, from the sending 2.90 ms: 280 times, 2.4 \
                 orders of magnitude";
     let text = report.to_text();
-    assert!(
-        text.contains("service p99") && text.contains("2.90 ms"),
-        "{text}"
-    );
+    assert!(text.contains("service p99") && text.contains("2.90 ms"), "{text}");
     assert!(text.contains(expected), "{text}");
     let page = report.plain_html();
-    assert!(
-        page.contains(expected) && page.contains("the sending"),
-        "{page}"
-    );
+    assert!(page.contains(expected) && page.contains("the sending"), "{page}");
     // In a closed loop both times are the same, so there is no sentence.
     let mut closed_loop_report = report;
     closed_loop_report.runs[0].rate = None;
@@ -335,25 +271,15 @@ fn outages_and_failures_are_those_of_all_repetitions() {
     let mut report = stalled_report();
     let run = report.runs[0].clone();
     let repeat_run = |repetition, outage_ms, timeouts| {
-        let mut run = Run {
-            repetition,
-            timeouts,
-            ..run.clone()
-        };
+        let mut run = Run { repetition, timeouts, ..run.clone() };
         run.faults[0].outage_ms = outage_ms;
         run
     };
     let slow_run = repeat_run(0, Some(900.0), 700);
-    report.runs = vec![
-        slow_run.clone(),
-        repeat_run(1, Some(300.0), 20),
-        repeat_run(2, Some(310.0), 30),
-    ];
+    report.runs =
+        vec![slow_run.clone(), repeat_run(1, Some(300.0), 20), repeat_run(2, Some(310.0), 30)];
     let text = report.to_text();
-    assert!(
-        text.contains(" 310 ms") && !text.contains(" 900 ms"),
-        "{text}"
-    );
+    assert!(text.contains(" 310 ms") && !text.contains(" 900 ms"), "{text}");
     assert!(text.contains(" 30 timed out"), "{text}");
     report.runs = vec![slow_run, repeat_run(1, None, 20), repeat_run(2, None, 30)];
     let text = report.to_text();
@@ -399,10 +325,7 @@ fn aborted_run_is_marked_and_has_no_figures() {
     report.runs = vec![run];
     for text in [report.to_text(), report.plain_html()] {
         assert!(text.contains("broke off: node 2 has ended"), "{text}");
-        assert!(
-            !text.contains("5000 ms") && !text.contains(">0</span>"),
-            "{text}"
-        );
+        assert!(!text.contains("5000 ms") && !text.contains(">0</span>"), "{text}");
     }
 }
 
@@ -443,15 +366,10 @@ fn searches_are_listed_best_first_and_their_runs_are_not_ranked() {
     report.searches = vec![search("paxos", 5_000.0), search("raft", 10_000.0)];
     let text = report.to_text();
     assert!(text.contains("ops/s with p99 within 10.00 ms"), "{text}");
-    let position_of = |needle: &str| {
-        text.rfind(needle)
-            .unwrap_or_else(|| panic!("{needle} in {text}"))
-    };
+    let position_of =
+        |needle: &str| text.rfind(needle).unwrap_or_else(|| panic!("{needle} in {text}"));
     assert!(position_of(" raft ") < position_of(" paxos "), "{text}");
-    assert!(
-        text.contains("\nraft: 20 000 /s did not hold: p99 is 70000 µs\n"),
-        "{text}"
-    );
+    assert!(text.contains("\nraft: 20 000 /s did not hold: p99 is 70000 µs\n"), "{text}");
     assert!(text.contains("400 µs, 700 µs"), "{text}");
     assert!(!text.contains('#') && text.contains("of search"), "{text}");
     let page = report.plain_html();
@@ -464,10 +382,7 @@ fn slightly_delayed_fault_counts_as_the_same_fault() {
     let mut run = report.runs[0].clone();
     run.faults.truncate(1);
     let run_with_fault = |algorithm: &str, at_s| {
-        let mut run = Run {
-            algorithm: algorithm.into(),
-            ..run.clone()
-        };
+        let mut run = Run { algorithm: algorithm.into(), ..run.clone() };
         run.faults[0].at_s = at_s;
         run
     };
@@ -496,31 +411,16 @@ fn slightly_delayed_fault_counts_as_the_same_fault() {
 
 #[test]
 fn every_kind_of_invalid_run_is_marked_and_the_valid_run_leads() {
-    let reasons = [
-        "starved: free clients",
-        "rate: 1 of 2",
-        "lost: 3 operations",
-    ];
+    let reasons = ["starved: free clients", "rate: 1 of 2", "lost: 3 operations"];
     for reason in reasons {
         let mut report = report();
         let valid_run = report.runs[0].clone();
-        let mut invalid_run = Run {
-            algorithm: "paxos".into(),
-            throughput_ops: 99_999.0,
-            ..valid_run.clone()
-        };
-        invalid_run.verdict = model::Verdict {
-            valid: false,
-            reasons: vec![reason.into()],
-        };
+        let mut invalid_run =
+            Run { algorithm: "paxos".into(), throughput_ops: 99_999.0, ..valid_run.clone() };
+        invalid_run.verdict = model::Verdict { valid: false, reasons: vec![reason.into()] };
         report.runs = vec![invalid_run, valid_run];
         let text = report.to_text();
-        let row = |name: &str| {
-            rows(&text)
-                .find(|line| line.contains(name))
-                .unwrap()
-                .to_owned()
-        };
+        let row = |name: &str| rows(&text).find(|line| line.contains(name)).unwrap().to_owned();
         assert!(row(" paxos ").contains("invalid"), "{text}");
         assert!(row(" raft ").contains("#1"), "{text}");
         assert!(text.contains(&format!("invalid: paxos, repetition 0: {reason}")));
@@ -533,9 +433,7 @@ fn every_kind_of_invalid_run_is_marked_and_the_valid_run_leads() {
 fn a_preview_has_figures_only_where_something_was_measured() {
     let runs = sample().runs;
     assert!(
-        runs[0]
-            .preview()
-            .starts_with("raft: 10 000 operations/s, p50 "),
+        runs[0].preview().starts_with("raft: 10 000 operations/s, p50 "),
         "{}",
         runs[0].preview()
     );

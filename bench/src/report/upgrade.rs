@@ -22,9 +22,7 @@ const UNMEASURED_REASON_PREFIXES: [&str; 9] = [
 /// Deserializes and upgrades the runs of a report.
 pub(super) fn runs<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Run>, D::Error> {
     let mut runs = Vec::<Run>::deserialize(deserializer)?;
-    runs.iter_mut()
-        .filter(|run| run.load.version == 1)
-        .for_each(upgrade_run);
+    runs.iter_mut().filter(|run| run.load.version == 1).for_each(upgrade_run);
     Ok(runs)
 }
 
@@ -69,9 +67,7 @@ pub(super) fn steps<'de, D: Deserializer<'de>>(
 ) -> Result<Vec<SearchStep>, D::Error> {
     let mut steps = Vec::<SearchStep>::deserialize(deserializer)?;
     for step in &mut steps {
-        step.failure = step
-            .failure
-            .or(step_failure(step.is_sustained, &step.reason));
+        step.failure = step.failure.or(step_failure(step.is_sustained, &step.reason));
     }
     Ok(steps)
 }
@@ -115,10 +111,7 @@ mod tests {
                 failure,
                 detail: detail.into(),
             };
-            let run = Run {
-                check: Some(check),
-                ..Run::default()
-            };
+            let run = Run { check: Some(check), ..Run::default() };
             let parsed: Run = from_value(json!(run)).unwrap();
             assert_eq!(parsed.check.unwrap().is_broken(), is_broken, "{detail}");
         }

@@ -30,11 +30,7 @@ pub(crate) fn ratio(samples: &[f64], base: &[f64], alpha: f64) -> Option<Estimat
 /// cancels.
 pub(crate) fn paired_ratio(samples: &[f64], base: &[f64], alpha: f64) -> Option<Estimate> {
     assert_eq!(samples.len(), base.len(), "every sample has a partner");
-    let ratios: Vec<_> = samples
-        .iter()
-        .zip(base)
-        .map(|(sample, base)| sample / base)
-        .collect();
+    let ratios: Vec<_> = samples.iter().zip(base).map(|(sample, base)| sample / base).collect();
     Some(LogMean::of(&ratios)?.estimate(alpha))
 }
 
@@ -54,17 +50,12 @@ impl LogMean {
             return None;
         }
         logs.sort_unstable_by(f64::total_cmp);
-        let trim_count = if count < MIN_SAMPLES_TO_TRIM {
-            0
-        } else {
-            count / 5
-        };
+        let trim_count = if count < MIN_SAMPLES_TO_TRIM { 0 } else { count / 5 };
         let trimmed_logs = &logs[trim_count..count - trim_count];
         let degrees_of_freedom = trimmed_logs.len() - 1;
         // The variance of the kept samples alone would understate the error.
-        let winsorized = logs
-            .iter()
-            .map(|log| log.clamp(trimmed_logs[0], trimmed_logs[degrees_of_freedom]));
+        let winsorized =
+            logs.iter().map(|log| log.clamp(trimmed_logs[0], trimmed_logs[degrees_of_freedom]));
         let centre = winsorized.clone().sum::<f64>() / count as f64;
         let sum_of_squares: f64 = winsorized.map(|log| (log - centre).powi(2)).sum();
         Some(Self {
@@ -126,10 +117,7 @@ mod tests {
             (120, 0.05, 1.980),
         ] {
             let value = critical_value(degrees_of_freedom, alpha);
-            assert!(
-                (value - expected).abs() < 1e-3,
-                "{degrees_of_freedom}: {value}"
-            );
+            assert!((value - expected).abs() < 1e-3, "{degrees_of_freedom}: {value}");
         }
     }
 
@@ -141,10 +129,7 @@ mod tests {
                 let misses = (0..2_000).filter(|_| {
                     let [steady_samples, noisy_samples] = [0.05, 0.15].map(|sigma| {
                         let noise = LogNormal::new(0.0, sigma).unwrap();
-                        noise
-                            .sample_iter(&mut rng)
-                            .take(run_count)
-                            .collect::<Vec<f64>>()
+                        noise.sample_iter(&mut rng).take(run_count).collect::<Vec<f64>>()
                     });
                     let estimate = estimate_ratio(&steady_samples, &noisy_samples, 0.05).unwrap();
                     estimate.is_above(1.0) || estimate.is_below(1.0)

@@ -38,10 +38,7 @@ pub(crate) trait Log:
 impl Log for raft::Raft {}
 impl Log for multipaxos::MultiPaxos {
     fn cheap_membership_options() -> Self::Options {
-        multipaxos::Options {
-            alpha: 16,
-            ..Default::default()
-        }
+        multipaxos::Options { alpha: 16, ..Default::default() }
     }
 }
 
@@ -86,8 +83,7 @@ impl<P: Log> Application<P> for CommandList {
         node.propose(Token(last_command), &encode(&last_command));
         self.proposals.extend([first_command, last_command]);
         node.read(Token(read_id));
-        self.committed_at_read_start
-            .insert(Token(read_id), history.commands.len());
+        self.committed_at_read_start.insert(Token(read_id), history.commands.len());
     }
 
     fn handle(
@@ -126,13 +122,9 @@ impl<P: Log> Application<P> for CommandList {
                 );
                 history.read_count += 1;
             }
-            LogEvent::Rejected {
-                token: Some(token), ..
-            } => {
+            LogEvent::Rejected { token: Some(token), .. } => {
                 assert!(!history.commands.contains(&token.0));
-                history
-                    .rejected_commands
-                    .extend(self.proposals.take(&token.0));
+                history.rejected_commands.extend(self.proposals.take(&token.0));
             }
             LogEvent::OutcomeUnknown { token } => {
                 assert!(self.proposals.remove(&token.0));
@@ -169,10 +161,7 @@ impl Application<paxos::Paxos> for Register {
         _: &mut Self::History,
     ) {
         if !std::mem::replace(&mut self.is_waiting, true) {
-            let instance = Instance {
-                key: "key".into(),
-                version: self.version.next(),
-            };
+            let instance = Instance { key: "key".into(), version: self.version.next() };
             node.request(register::Request::Propose {
                 token: Token(submission_id),
                 instance,
@@ -189,13 +178,8 @@ impl Application<paxos::Paxos> for Register {
     ) {
         self.is_waiting &= matches!(event, register::Event::Chosen { token: None, .. });
         match event {
-            register::Event::Chosen {
-                instance, value, ..
-            } => {
-                assert_eq!(
-                    *history.entry(instance.version).or_insert(value.clone()),
-                    value
-                );
+            register::Event::Chosen { instance, value, .. } => {
+                assert_eq!(*history.entry(instance.version).or_insert(value.clone()), value);
                 self.version = self.version.max(instance.version);
             }
             register::Event::Superseded { by, .. } => {
@@ -230,10 +214,7 @@ pub(crate) struct LedgerHistory {
 
 impl LedgerHistory {
     fn decide(&mut self, transaction: Transaction, outcome: Outcome) {
-        assert_eq!(
-            *self.outcomes.entry(transaction).or_insert(outcome),
-            outcome
-        );
+        assert_eq!(*self.outcomes.entry(transaction).or_insert(outcome), outcome);
         if outcome == Outcome::Commit {
             self.committed_work.insert(self.work[&transaction]);
         }
@@ -252,10 +233,7 @@ impl<P: Algorithm<Request = atomic_commit::Request, Event = atomic_commit::Event
     fn submit(&mut self, node: &mut Node<P, TestStore>, submission_id: u64, _: &mut LedgerHistory) {
         if node.id() == NodeId(1) {
             let work = MEMBERS.map(|id| (id, encode(&submission_id))).into();
-            node.request(atomic_commit::Request::Begin {
-                token: Token(submission_id),
-                work,
-            });
+            node.request(atomic_commit::Request::Begin { token: Token(submission_id), work });
         }
     }
 
@@ -297,11 +275,7 @@ impl<P: Algorithm<Request = atomic_commit::Request, Event = atomic_commit::Event
                 }
                 node.request(Request::Done { transaction, kept });
             }
-            Event::Ended {
-                transaction,
-                outcome,
-                ..
-            } => history.decide(transaction, outcome),
+            Event::Ended { transaction, outcome, .. } => history.decide(transaction, outcome),
             _ => {}
         }
     }

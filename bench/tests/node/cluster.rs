@@ -37,15 +37,9 @@ impl TestStore {
         call: impl FnOnce(&mut MemoryStore) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let pass_crash_point = || {
-            let point = self
-                .crash_points
-                .passed_count
-                .replace(self.crash_points.passed_count.get() + 1);
-            if self.crash_points.fail_at.get() == Some(point) {
-                Err("power loss")
-            } else {
-                Ok(())
-            }
+            let point =
+                self.crash_points.passed_count.replace(self.crash_points.passed_count.get() + 1);
+            if self.crash_points.fail_at.get() == Some(point) { Err("power loss") } else { Ok(()) }
         };
         pass_crash_point()?;
         let result = call(&mut self.blocks.borrow_mut());
@@ -137,10 +131,7 @@ impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
     }
 
     pub(crate) fn replace_store(&mut self, id: NodeId) -> TestStore {
-        let store = TestStore {
-            blocks: Rc::default(),
-            crash_points: self.crash_points.clone(),
-        };
+        let store = TestStore { blocks: Rc::default(), crash_points: self.crash_points.clone() };
         self.stores.insert(id, store.clone());
         store
     }
@@ -197,8 +188,7 @@ impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
                 continue;
             }
             let send = |to, bytes: &[u8]| {
-                self.in_flight_messages
-                    .push((*id, to, Bytes::copy_from_slice(bytes)))
+                self.in_flight_messages.push((*id, to, Bytes::copy_from_slice(bytes)))
             };
             match node.step(self.now, send) {
                 Err(NodeError::Store(_)) => crashed_nodes.push(*id),

@@ -42,10 +42,7 @@ fn check_crashes_and_compaction<P: NodeProtocol, A: Application<P>>(options: P::
     for seed in 0..seed_count {
         let baseline = run_scenario::<P, A>(options.clone(), seed, None);
         assert!(
-            baseline
-                .stores
-                .values()
-                .any(|store| store.contents()[0].0 > 1),
+            baseline.stores.values().any(|store| store.contents()[0].0 > 1),
             "nothing was released"
         );
         for point in 0..baseline.crash_points.passed_count.get() {
@@ -57,10 +54,7 @@ fn check_crashes_and_compaction<P: NodeProtocol, A: Application<P>>(options: P::
             crash_count += 1;
         }
     }
-    println!(
-        "{}: {crash_count} crash points in {seed_count} seeds",
-        P::NAME
-    );
+    println!("{}: {crash_count} crash points in {seed_count} seeds", P::NAME);
 
     let mut cluster = Cluster::<P, A>::new(options, 0, None);
     cluster.complete_operations(300);

@@ -42,10 +42,7 @@ fn change_membership<P: Log>(
 }
 
 fn has_dropped<P: Log>(cluster: &Cluster<P, CommandList>, reason: &DropReason) -> bool {
-    let mut drops = cluster
-        .running_nodes
-        .values()
-        .flat_map(|(node, _)| node.dropped_messages());
+    let mut drops = cluster.running_nodes.values().flat_map(|(node, _)| node.dropped_messages());
     drops.any(|(_, _, drop_reason)| drop_reason == reason)
 }
 
@@ -56,30 +53,21 @@ fn replace_store<P: Log>(options: P::Options, crash_point_offset: Option<u64>) -
     let node = Node::<P, _>::join(replaced_node, &MEMBERS, store, cluster.options.clone()).unwrap();
     let member = node.member();
     assert_eq!(node.committed_members(), None);
-    cluster
-        .running_nodes
-        .insert(replaced_node, (node, CommandList::default()));
+    cluster.running_nodes.insert(replaced_node, (node, CommandList::default()));
     cluster.complete_operations(2);
     assert!(has_dropped(&cluster, &DropReason::ReceiverReplaced));
 
     let first_crash_point = cluster.crash_points.passed_count.get();
-    cluster
-        .crash_points
-        .fail_at
-        .set(crash_point_offset.map(|offset| first_crash_point + offset));
-    change_membership(
-        &mut cluster,
-        MemberChange::Remove(replaced_node),
-        |members| members.find(replaced_node).is_none(),
-    );
+    cluster.crash_points.fail_at.set(crash_point_offset.map(|offset| first_crash_point + offset));
+    change_membership(&mut cluster, MemberChange::Remove(replaced_node), |members| {
+        members.find(replaced_node).is_none()
+    });
     change_membership(&mut cluster, MemberChange::AddLearner(member), |members| {
         members.find(replaced_node).is_some()
     });
-    change_membership(
-        &mut cluster,
-        MemberChange::Promote(replaced_node),
-        |members| members.voters.len() == 3,
-    );
+    change_membership(&mut cluster, MemberChange::Promote(replaced_node), |members| {
+        members.voters.len() == 3
+    });
     cluster.converge();
     // The new store is now needed for a majority.
     cluster.running_nodes.remove(&leader);
@@ -104,12 +92,7 @@ fn a_wiped_node_completes_no_quorum<P: Log>() {
     cluster.restart(leader);
     cluster.run_ticks(500);
     assert!(has_dropped(&cluster, &DropReason::SenderReplaced));
-    assert!(
-        cluster
-            .running_nodes
-            .values()
-            .all(|(node, _)| node.leader().is_none())
-    );
+    assert!(cluster.running_nodes.values().all(|(node, _)| node.leader().is_none()));
 }
 
 fn a_deposed_leader_resolves_its_proposals<P: Log>() {
@@ -129,10 +112,7 @@ fn a_deposed_leader_resolves_its_proposals<P: Log>() {
         cluster.isolated_node = None;
         cluster.converge();
         assert!(cluster.running_nodes[&leader].1.proposals.is_empty());
-        assert_eq!(
-            cluster.history.unknown_outcome_count,
-            expected_unknown_outcomes
-        );
+        assert_eq!(cluster.history.unknown_outcome_count, expected_unknown_outcomes);
         assert!(cluster.history.read_count > 0);
     }
 }
@@ -146,10 +126,7 @@ fn a_snapshot_carries_only_the_committed_membership<P: Log>() {
     cluster.running_nodes.remove(&lagging_node);
     cluster.isolated_node = Some(leader);
     let (node, command_list) = cluster.running_nodes.get_mut(&leader).unwrap();
-    node.change_members(
-        Token(0),
-        [MemberChange::Remove(NodeId(6 - leader.0 - lagging_node.0))],
-    );
+    node.change_members(Token(0), [MemberChange::Remove(NodeId(6 - leader.0 - lagging_node.0))]);
     node.snapshot(command_list.state()).unwrap();
     cluster.run_ticks(2);
     cluster.running_nodes.retain(|id, _| *id == leader);
@@ -161,12 +138,7 @@ fn a_snapshot_carries_only_the_committed_membership<P: Log>() {
         cluster.run_ticks(1);
         if cluster.history.restore_count > restores_before {
             return assert_eq!(
-                cluster
-                    .node(lagging_node)
-                    .committed_members()
-                    .unwrap()
-                    .voters
-                    .len(),
+                cluster.node(lagging_node).committed_members().unwrap().voters.len(),
                 3
             );
         }

@@ -37,9 +37,9 @@ fn a_node_restarts_from_its_directory() {
             node.step(node.deadline().unwrap(), |_, _| {}).unwrap();
             while let Some(event) = node.next_event() {
                 match event {
-                    LogEvent::LeaderChanged {
-                        leader: Some(_), ..
-                    } => node.propose(Token(1), &[round]),
+                    LogEvent::LeaderChanged { leader: Some(_), .. } => {
+                        node.propose(Token(1), &[round])
+                    }
                     LogEvent::Committed { commands, .. } => {
                         applied_bytes.extend(commands.iter().flatten())
                     }
@@ -67,11 +67,7 @@ struct BrokenStore(MemoryStore, Bug);
 
 impl Store for BrokenStore {
     fn id(&self) -> DiskId {
-        if self.1 == Bug::ConstantId {
-            DiskId(7)
-        } else {
-            self.0.id()
-        }
+        if self.1 == Bug::ConstantId { DiskId(7) } else { self.0.id() }
     }
     fn load(&mut self) -> Result<Vec<(u64, Bytes)>, StoreError> {
         let mut blocks = self.0.load()?;
@@ -82,8 +78,7 @@ impl Store for BrokenStore {
     }
     fn append(&mut self, block_number: u64, block: &[u8]) -> Result<(), StoreError> {
         let truncated_block = block.get(..65_535).filter(|_| self.1 == Bug::ShortColumn);
-        self.0
-            .append(block_number, truncated_block.unwrap_or(block))
+        self.0.append(block_number, truncated_block.unwrap_or(block))
     }
     fn release(&mut self, before: u64) -> Result<(), StoreError> {
         match self.1 {
@@ -104,8 +99,5 @@ fn broken_stores_do_not_conform() {
     assert!(matches!(check(Bug::InclusiveRelease), Err(Lost(1))));
     assert!(matches!(check(Bug::NoRelease), Err(NeverShrinks)));
     let reopen_losing_blocks = |mut store: MemoryStore| store.release(u64::MAX).map(|()| store);
-    assert!(matches!(
-        check_store(|| Ok(MemoryStore::new()), reopen_losing_blocks),
-        Err(Lost(1))
-    ));
+    assert!(matches!(check_store(|| Ok(MemoryStore::new()), reopen_losing_blocks), Err(Lost(1))));
 }

@@ -85,11 +85,8 @@ async fn settle() {
 }
 
 async fn one_batch_is_in_flight<A: Runnable>() {
-    let options = Options {
-        placement: Placement::Together,
-        idle_poll: Duration::ZERO,
-        ..Options::default()
-    };
+    let options =
+        Options { placement: Placement::Together, idle_poll: Duration::ZERO, ..Options::default() };
     let (mut nodes, mut disks) = (Vec::new(), Vec::new());
     for mut parts in runtime::parts::<A>(3, &A::Options::default(), &options) {
         let disk = PausedDisk(Arc::new(Mutex::new(DiskState {

@@ -29,19 +29,9 @@ fn th15_the_killed_coordinator_table_matches_the_expected_file() {
 #[test]
 fn two_phase_commit_blocks_and_stays_atomic() {
     let connected_cells = protocol_results(0, false);
-    assert_eq!(
-        connected_cells
-            .iter()
-            .filter(|cell| is_blocked(cell))
-            .count(),
-        3
-    );
+    assert_eq!(connected_cells.iter().filter(|cell| is_blocked(cell)).count(), 3);
     let all_cells = connected_cells.into_iter().chain(protocol_results(0, true));
-    assert!(
-        all_cells
-            .into_iter()
-            .all(|cell| cell.ending != Ending::Diverged)
-    );
+    assert!(all_cells.into_iter().all(|cell| cell.ending != Ending::Diverged));
 }
 
 /// \[Skeen81\]: crashes alone do not block three-phase commit. \[SkeenStonebraker83\]: a network
@@ -50,22 +40,9 @@ fn two_phase_commit_blocks_and_stays_atomic() {
 fn classic_three_phase_commit_never_blocks_and_diverges_under_a_partition() {
     let (connected_cells, partitioned_cells) =
         (protocol_results(1, false), protocol_results(1, true));
-    assert!(
-        !connected_cells
-            .iter()
-            .chain(&partitioned_cells)
-            .any(is_blocked)
-    );
-    assert!(
-        connected_cells
-            .iter()
-            .all(|cell| cell.ending != Ending::Diverged)
-    );
-    assert!(
-        partitioned_cells
-            .iter()
-            .any(|cell| cell.ending == Ending::Diverged)
-    );
+    assert!(!connected_cells.iter().chain(&partitioned_cells).any(is_blocked));
+    assert!(connected_cells.iter().all(|cell| cell.ending != Ending::Diverged));
+    assert!(partitioned_cells.iter().any(|cell| cell.ending == Ending::Diverged));
 }
 
 /// \[KeidarDolev98\]: nodes in a quorum finish, and no two nodes diverge.
@@ -76,11 +53,7 @@ fn quorum_mode_blocks_the_minority_alone() {
     assert!(!connected_cells.iter().any(is_blocked));
     assert!(partitioned_cells.iter().all(|cell| cell.locks <= 1));
     let all_cells = connected_cells.iter().chain(&partitioned_cells);
-    assert!(
-        all_cells
-            .into_iter()
-            .all(|cell| cell.ending != Ending::Diverged)
-    );
+    assert!(all_cells.into_iter().all(|cell| cell.ending != Ending::Diverged));
 }
 
 /// A replicated coordinator is back as soon as its group has a leader: within two elections. Decisions made
@@ -90,20 +63,12 @@ fn a_replicated_coordinator_blocks_only_nodes_that_its_group_cannot_reach() {
     let (connected_cells, partitioned_cells) =
         (protocol_results(3, false), protocol_results(3, true));
     let time_limit = Duration::from_secs(1);
-    assert!(
-        connected_cells
-            .iter()
-            .all(|cell| !is_blocked(cell) && cell.blocked < time_limit)
-    );
+    assert!(connected_cells.iter().all(|cell| !is_blocked(cell) && cell.blocked < time_limit));
     assert!(partitioned_cells.iter().all(|cell| cell.locks <= 1));
     // The three steps before the decision: one prepare was sent, all prepares were sent, all
     // participants have voted.
     let is_aborted = |cell: &&Cell| cell.ending == Ending::Ended(Outcome::Abort);
     assert_eq!(connected_cells.iter().filter(is_aborted).count(), 3);
     let all_cells = connected_cells.iter().chain(&partitioned_cells);
-    assert!(
-        all_cells
-            .into_iter()
-            .all(|cell| cell.ending != Ending::Diverged)
-    );
+    assert!(all_cells.into_iter().all(|cell| cell.ending != Ending::Diverged));
 }

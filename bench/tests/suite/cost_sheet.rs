@@ -25,11 +25,7 @@ fn readme_cost_sheet_matches_the_simulator() {
         )
         .unwrap();
     } else {
-        assert_eq!(
-            published_sheet.trim(),
-            sheet.trim(),
-            "UPDATE_EXPECT=1 rewrites it"
-        );
+        assert_eq!(published_sheet.trim(), sheet.trim(), "UPDATE_EXPECT=1 rewrites it");
     }
 }
 
@@ -39,14 +35,7 @@ fn shards_cost_more_than_plain_two_phase_commit_and_block_for_an_election_only()
     let rows = shards::rows().unwrap();
     println!("{}", shards::render(&rows));
     let costs = rows.iter().map(|row| row.cost);
-    let costs = costs.map(|cost| {
-        (
-            cost.delays,
-            cost.sequential_writes,
-            cost.messages,
-            cost.writes,
-        )
-    });
+    let costs = costs.map(|cost| (cost.delays, cost.sequential_writes, cost.messages, cost.writes));
     let expected = [
         (2, 1, 6, 3),
         (2, 1, 9, 3),

@@ -37,11 +37,7 @@ fn operation(client: u32, sequence: u64) -> Operation {
     match (u64::from(client) * 7 + sequence) % 3 {
         0 => Operation::Get { key },
         1 => Operation::Put { key, value },
-        _ => Operation::CompareAndSet {
-            key,
-            expected: Default::default(),
-            value,
-        },
+        _ => Operation::CompareAndSet { key, expected: Default::default(), value },
     }
 }
 
@@ -55,9 +51,7 @@ async fn call_until_final(
 ) -> Answer {
     loop {
         let id = ClientId(u128::from(client) + 1);
-        let response = nodes[*node_index]
-            .call(id, Sequence(sequence), body.clone())
-            .await;
+        let response = nodes[*node_index].call(id, Sequence(sequence), body.clone()).await;
         match response {
             Answer::Refused(Refusal::NotLeader(Some(NodeId(leader)))) => {
                 *node_index = usize::from(leader) - 1;
@@ -94,10 +88,7 @@ async fn run_client(nodes: Vec<Handle>, client: u32, recorder: Recorder) {
 }
 
 async fn assert_linearizable<A: Runnable>(placement: Placement) {
-    let options = Options {
-        placement,
-        ..Options::default()
-    };
+    let options = Options { placement, ..Options::default() };
     let nodes = runtime::cluster::<A>(3, &A::Options::default(), &options).unwrap();
     let handles: Vec<_> = nodes.iter().map(|node| node.handle().clone()).collect();
     let recorder = Recorder::default();

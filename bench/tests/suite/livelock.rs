@@ -21,10 +21,7 @@ fn three_proposers_in_step_never_decide() {
         let (decided_at, ballot_count) = staged(node_count, &start_times, D * 2_000).unwrap();
         assert_eq!(decided_at, None, "{node_count} nodes");
         // Each of the three begins a ballot every four delays.
-        assert!(
-            ballot_count >= 3 * 2_000 / 4,
-            "{node_count} nodes, {ballot_count} ballots"
-        );
+        assert!(ballot_count >= 3 * 2_000 / 4, "{node_count} nodes, {ballot_count} ballots");
     }
 }
 
@@ -43,14 +40,8 @@ fn run_duels(policy: Policy, proposer_count: usize, seed_count: u64) -> (u64, f6
         .map(|seed| duel(policy, proposer_count, CUTOFF_DELAYS, seed).unwrap())
         .collect();
     let total_attempts: u64 = verdicts.iter().map(|verdict| verdict.attempts).sum();
-    let undecided_count = verdicts
-        .iter()
-        .filter(|verdict| verdict.decided.is_none())
-        .count();
-    (
-        undecided_count as u64,
-        total_attempts as f64 / seed_count as f64,
-    )
+    let undecided_count = verdicts.iter().filter(|verdict| verdict.decided.is_none()).count();
+    (undecided_count as u64, total_attempts as f64 / seed_count as f64)
 }
 
 #[test]

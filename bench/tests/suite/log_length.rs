@@ -56,15 +56,8 @@ impl<C: Completion> Disk for SegmentedDisk<C> {
             return;
         }
         let mut log = self.log.lock();
-        if log
-            .0
-            .back()
-            .is_none_or(|newest| newest.sector_count >= SECTORS_PER_SEGMENT)
-        {
-            log.0.push_back(Segment {
-                first_lsn: append.first,
-                ..Segment::default()
-            });
+        if log.0.back().is_none_or(|newest| newest.sector_count >= SECTORS_PER_SEGMENT) {
+            log.0.push_back(Segment { first_lsn: append.first, ..Segment::default() });
             log.1 += 1;
         }
         if let Some(newest) = log.0.back_mut() {
@@ -108,10 +101,7 @@ struct CountingStore {
 impl SnapshotKeeper for CountingStore {
     fn keep(&self, manifest: Manifest, chunks: Chunks) {
         chunks.for_each(drop);
-        *self
-            .saved_count
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) += 1;
+        *self.saved_count.lock().unwrap_or_else(PoisonError::into_inner) += 1;
         let size = self.snapshot_size;
         let saved_manifest = Manifest { size, ..manifest };
         self.reports.tell(SnapshotReport::Kept(saved_manifest));
@@ -148,31 +138,19 @@ where
     let parts = runtime::parts::<A>(1, &A::Options::default(), &Options::default());
     let mut parts = parts.into_iter().next().expect("one node");
     let log = SegmentList::default();
-    parts.disk = Box::new(SegmentedDisk {
-        log: log.clone(),
-        completion: parts.reports.completion(),
-    });
-    let limits = Limits {
-        snapshot_bytes: snapshot_threshold_bytes,
-        ..Limits::default()
-    };
+    parts.disk =
+        Box::new(SegmentedDisk { log: log.clone(), completion: parts.reports.completion() });
+    let limits = Limits { snapshot_bytes: snapshot_threshold_bytes, ..Limits::default() };
     let service = LogService::new(parts.node, KeyValue::default(), limits);
     let snapshot_store = Arc::new(CountingStore {
         reports: SnapshotReports::default(),
         saved_count: Mutex::default(),
         snapshot_size: state_bytes,
     });
-    let snapshots = Snapshots {
-        reports: snapshot_store.reports.clone(),
-        keeper: snapshot_store.clone(),
-    };
-    let node = runtime::start_on(
-        parts,
-        Box::new(service),
-        Some(snapshots),
-        &Default::default(),
-    )
-    .expect("it starts");
+    let snapshots =
+        Snapshots { reports: snapshot_store.reports.clone(), keeper: snapshot_store.clone() };
+    let node = runtime::start_on(parts, Box::new(service), Some(snapshots), &Default::default())
+        .expect("it starts");
     let (mut max_segments, mut sequence) = (0, 0);
     for _ in 0..minutes * 60 {
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -190,15 +168,8 @@ where
     }
     assert!(sequence + 100 > minutes * 60 * u64::from(writes_per_second));
     node.shutdown().await.expect("it stops in order");
-    let snapshot_count = *snapshot_store
-        .saved_count
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner);
-    LogStats {
-        max_segments,
-        segments_written: log.lock().1,
-        snapshot_count,
-    }
+    let snapshot_count = *snapshot_store.saved_count.lock().unwrap_or_else(PoisonError::into_inner);
+    LogStats { max_segments, segments_written: log.lock().1, snapshot_count }
 }
 
 /// An idle leader writes a record now and then, to notice a disk that hangs.
@@ -230,10 +201,7 @@ async fn a_state_larger_than_the_log_is_not_snapshotted_to_reclaim_space() {
     let large_state_bytes = (20 * SECTORS_PER_SEGMENT * SECTOR_BYTES) as u64;
     let stats = run_for::<Raft>(20, 10, large_state_bytes, 1 << 30).await;
     assert!((15..30).contains(&stats.max_segments), "{stats:?}");
-    assert!(
-        stats.snapshot_count <= stats.segments_written / 15,
-        "{stats:?}"
-    );
+    assert!(stats.snapshot_count <= stats.segments_written / 15, "{stats:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -173,21 +173,12 @@ impl<M: Wire + Send + 'static> Transport<M> for NearPeers<M> {
 /// quorum connected.
 #[tokio::test(start_paused = true)]
 async fn multipaxos_serves_where_every_sync_takes_long() {
-    let options = Options {
-        idle_poll: Duration::ZERO,
-        ..Options::default()
-    };
+    let options = Options { idle_poll: Duration::ZERO, ..Options::default() };
     let protocol_options = multipaxos::Options::default();
     let parts = parts::<multipaxos::MultiPaxos>(3, &protocol_options, &options);
     let nodes = parts.into_iter().map(|node_parts| {
-        let peer_ids = node_parts
-            .members
-            .iter()
-            .filter(|node| *node != node_parts.node);
-        let transport = NearPeers {
-            peer_ids: peer_ids.collect(),
-            peers: node_parts.transport,
-        };
+        let peer_ids = node_parts.members.iter().filter(|node| *node != node_parts.node);
+        let transport = NearPeers { peer_ids: peer_ids.collect(), peers: node_parts.transport };
         let disk = SlowDisk::new(node_parts.reports.completion(), ms(200));
         let node = start::<multipaxos::MultiPaxos, _>(NodeParts {
             transport,
@@ -214,9 +205,7 @@ async fn wait_for_leader<A: Runnable>(nodes: &[&Running<A>]) -> (NodeId, u64) {
     let agreement = async {
         loop {
             let statuses: Vec<_> = nodes.iter().map(|node| node.status()).collect();
-            let epochs = statuses
-                .iter()
-                .map(|status| status.log.as_ref().map(|log| log.epoch));
+            let epochs = statuses.iter().map(|status| status.log.as_ref().map(|log| log.epoch));
             let epochs: Vec<_> = epochs.collect();
             if let (Some(leader), Some(epoch)) = (statuses[0].leader, epochs[0])
                 && statuses.iter().all(|status| status.leader == Some(leader))
@@ -235,13 +224,8 @@ async fn wait_for_leader<A: Runnable>(nodes: &[&Running<A>]) -> (NodeId, u64) {
 /// There is one leader, and no node becomes a candidate after its election.
 async fn assert_leader_is_stable<A: Runnable>(distances: &Distances, node_count: u16) {
     let protocol_options = A::Options::default();
-    let nodes = distant_cluster::<A>(
-        node_count,
-        &protocol_options,
-        &Options::default(),
-        distances,
-    )
-    .unwrap();
+    let nodes = distant_cluster::<A>(node_count, &protocol_options, &Options::default(), distances)
+        .unwrap();
     let all_nodes: Vec<_> = nodes.iter().collect();
     wait_for_leader(&all_nodes).await;
     // A better placed node may take over during this time.
@@ -249,12 +233,7 @@ async fn assert_leader_is_stable<A: Runnable>(distances: &Distances, node_count:
     let initial_leader = wait_for_leader(&all_nodes).await;
     for _ in 0..200 {
         sleep(ms(250)).await;
-        assert_eq!(
-            wait_for_leader(&all_nodes).await,
-            initial_leader,
-            "{}",
-            A::NAME
-        );
+        assert_eq!(wait_for_leader(&all_nodes).await, initial_leader, "{}", A::NAME);
     }
 }
 
@@ -279,11 +258,7 @@ async fn five_regions_keep_one_leader() {
     for a in 0..5 {
         for b in 0..a {
             let one_way_delay = bench::planet::round_trip(a, b) / 2;
-            distances.set(
-                NodeId(a as u16 + 1),
-                NodeId(b as u16 + 1),
-                Some(one_way_delay),
-            );
+            distances.set(NodeId(a as u16 + 1), NodeId(b as u16 + 1), Some(one_way_delay));
         }
     }
     assert_leader_is_stable::<raft::Raft>(&distances, 5).await;
@@ -298,10 +273,7 @@ async fn a_distant_learner_becomes_a_voter() {
     for voter in 1..=3 {
         distances.set(NodeId(voter), NodeId(4), Some(ms(75)));
     }
-    let protocol_options = multipaxos::Options {
-        learners: 1,
-        ..multipaxos::Options::default()
-    };
+    let protocol_options = multipaxos::Options { learners: 1, ..multipaxos::Options::default() };
     let options = Options::default();
     let nodes =
         distant_cluster::<multipaxos::MultiPaxos>(4, &protocol_options, &options, &distances)
@@ -342,11 +314,7 @@ async fn assert_adapts_to_latency_changes<A: Runnable>() {
         let all_nodes: Vec<_> = nodes.iter().collect();
         let initial_leader = wait_for_leader(&all_nodes).await;
         sleep(Duration::from_secs(20)).await;
-        assert!(
-            wait_for_leader(&all_nodes).await.1 <= initial_leader.1 + 1,
-            "{}",
-            A::NAME
-        );
+        assert!(wait_for_leader(&all_nodes).await.1 <= initial_leader.1 + 1, "{}", A::NAME);
     }
 }
 
@@ -365,16 +333,10 @@ async fn assert_leader_is_replaced_within<A: Runnable>(timeout: Duration) {
     run_operations(&nodes, 3).await;
     let all_nodes: Vec<_> = nodes.iter().collect();
     let killed_leader = wait_for_leader(&all_nodes).await.0;
-    let leader_index = nodes
-        .iter()
-        .position(|node| node.node() == killed_leader)
-        .unwrap();
+    let leader_index = nodes.iter().position(|node| node.node() == killed_leader).unwrap();
     drop(nodes.remove(leader_index));
     let (started_at, survivors) = (Instant::now(), [&nodes[0], &nodes[1]]);
-    while survivors
-        .iter()
-        .all(|node| node.status().leader != Some(node.node()))
-    {
+    while survivors.iter().all(|node| node.status().leader != Some(node.node())) {
         sleep(ms(1)).await;
     }
     let elapsed = started_at.elapsed();
@@ -413,10 +375,7 @@ async fn no_read_is_stale<A: Runnable>(protocol_options: &A::Options) {
         timeout(Duration::from_secs(1), pending_call)
     };
     call(0, 1, 0, bytes::Bytes::new()).await.unwrap();
-    assert!(matches!(
-        call(0, 1, 1, put("old")).await,
-        Ok(Answer::Done(_))
-    ));
+    assert!(matches!(call(0, 1, 1, put("old")).await, Ok(Answer::Done(_))));
     let get = || {
         let key = b"x".as_slice().into();
         kv::encode(&Operation::Get { key })
@@ -428,23 +387,14 @@ async fn no_read_is_stale<A: Runnable>(protocol_options: &A::Options) {
         distances.set(NodeId(1), NodeId(peer), None);
     }
     let near_nodes = [all_nodes[1], all_nodes[2], all_nodes[3]];
-    while near_nodes
-        .iter()
-        .all(|node| node.status().leader != Some(node.node()))
-    {
+    while near_nodes.iter().all(|node| node.status().leader != Some(node.node())) {
         sleep(ms(1)).await;
     }
-    let new_leader_index = near_nodes
-        .iter()
-        .position(|node| node.status().leader == Some(node.node()));
+    let new_leader_index =
+        near_nodes.iter().position(|node| node.status().leader == Some(node.node()));
     let new_leader_index = new_leader_index.unwrap() + 1;
-    call(new_leader_index, 2, 0, bytes::Bytes::new())
-        .await
-        .unwrap();
-    assert!(matches!(
-        call(new_leader_index, 2, 1, put("new")).await,
-        Ok(Answer::Done(_))
-    ));
+    call(new_leader_index, 2, 0, bytes::Bytes::new()).await.unwrap();
+    assert!(matches!(call(new_leader_index, 2, 1, put("new")).await, Ok(Answer::Done(_))));
     // The old leader has received nothing since.
     if let Ok(Answer::Done(read_response)) = call(0, 1, 3, get()).await {
         assert_ne!(read_response, old_response, "{}: a stale read", A::NAME);
@@ -453,14 +403,9 @@ async fn no_read_is_stale<A: Runnable>(protocol_options: &A::Options) {
 
 #[tokio::test(start_paused = true)]
 async fn a_lease_outlasts_no_successor_whose_timeouts_are_shorter() {
-    let raft_options = raft::Options {
-        lease_percent: Some(90),
-        ..raft::Options::default()
-    };
+    let raft_options = raft::Options { lease_percent: Some(90), ..raft::Options::default() };
     no_read_is_stale::<raft::Raft>(&raft_options).await;
-    let multipaxos_options = multipaxos::Options {
-        lease: Some(ms(150)),
-        ..multipaxos::Options::default()
-    };
+    let multipaxos_options =
+        multipaxos::Options { lease: Some(ms(150)), ..multipaxos::Options::default() };
     no_read_is_stale::<multipaxos::MultiPaxos>(&multipaxos_options).await;
 }

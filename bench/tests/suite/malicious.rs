@@ -74,10 +74,7 @@ impl<A: Algorithm> Node<A> {
     }
 
     fn run_batch(&mut self, now: Time, input: Option<Input<A>>) -> Outputs<A> {
-        let mut out = Outputs {
-            messages: Vec::new(),
-            events: Vec::new(),
-        };
+        let mut out = Outputs { messages: Vec::new(), events: Vec::new() };
         let durable_lsn = self.durable_lsn.take().map(Input::Durable);
         for input in durable_lsn.into_iter().chain(input) {
             self.protocol.handle(now, input, &mut self.effects);
@@ -91,10 +88,8 @@ impl<A: Algorithm> Node<A> {
             (self.durable_lsn, self.last_lsn) = (Some(last_lsn), last_lsn);
         }
         for (timer, delay) in self.effects.take_timers() {
-            self.timers
-                .retain(|(pending_timer, _)| *pending_timer != timer);
-            self.timers
-                .extend(delay.map(|delay| (timer, *delay.start())));
+            self.timers.retain(|(pending_timer, _)| *pending_timer != timer);
+            self.timers.extend(delay.map(|delay| (timer, *delay.start())));
         }
         out
     }
@@ -124,11 +119,8 @@ fn record<A: Algorithm, L: Load<A>>() -> Recording<A> {
     let mut nodes: Vec<Node<A>> = members.iter().map(start_node).collect();
     let mut inboxes: Vec<VecDeque<Input<A>>> = (0..3).map(|_| [Input::Start].into()).collect();
     let (mut load, mut proposed_count) = (L::new(3), 0);
-    let mut recording = Recording {
-        states: Vec::new(),
-        messages: BTreeMap::new(),
-        now: Time::ZERO,
-    };
+    let mut recording =
+        Recording { states: Vec::new(), messages: BTreeMap::new(), now: Time::ZERO };
     for step in 0..RECORDING_STEPS {
         let node_index = step % 3;
         let node = &mut nodes[node_index];
@@ -176,15 +168,10 @@ fn record<A: Algorithm, L: Load<A>>() -> Recording<A> {
             load.propose(1, &mut |to, request| {
                 inboxes[usize::from(to.0) - 1].push_back(Input::Request(request));
             });
-        } else if let Some((timer, delay)) = nodes[node_index]
-            .timers
-            .iter()
-            .min_by_key(|timer_entry| timer_entry.1)
-            .copied()
+        } else if let Some((timer, delay)) =
+            nodes[node_index].timers.iter().min_by_key(|timer_entry| timer_entry.1).copied()
         {
-            nodes[node_index]
-                .timers
-                .retain(|(pending_timer, _)| *pending_timer != timer);
+            nodes[node_index].timers.retain(|(pending_timer, _)| *pending_timer != timer);
             recording.now = recording.now + delay;
             inboxes[node_index].push_back(Input::Timer(timer));
         }
@@ -203,13 +190,7 @@ fn forge_variants(bytes: &[u8]) -> Vec<Vec<u8>> {
     ];
     let mut variants = vec![bytes.to_vec()];
     for offset in 0..bytes.len().min(80) {
-        for byte in [
-            0,
-            1,
-            0x7f,
-            bytes[offset].wrapping_add(1),
-            bytes[offset].wrapping_sub(1),
-        ] {
+        for byte in [0, 1, 0x7f, bytes[offset].wrapping_add(1), bytes[offset].wrapping_sub(1)] {
             variants.push([&bytes[..offset], &[byte], &bytes[offset + 1..]].concat());
         }
         let rest = &bytes[offset..];
@@ -245,14 +226,12 @@ fn deliver<A: Algorithm>(
         }
         let _ = node.protocol.status();
     }));
-    result
-        .err()
-        .map(|payload| match payload.downcast::<String>() {
-            Ok(payload) => *payload,
-            Err(payload) => payload
-                .downcast::<&str>()
-                .map_or_else(|_| "?".into(), |text| text.to_string()),
-        })
+    result.err().map(|payload| match payload.downcast::<String>() {
+        Ok(payload) => *payload,
+        Err(payload) => {
+            payload.downcast::<&str>().map_or_else(|_| "?".into(), |text| text.to_string())
+        }
+    })
 }
 
 /// Delivers forged messages to every algorithm, and collects the panics.
@@ -264,9 +243,7 @@ impl Visitor for MaliciousMember {
         let recording = record::<A, L>();
         let decode_variants = |samples: &Vec<Vec<u8>>| {
             let variants = samples.iter().flat_map(|bytes| forge_variants(bytes));
-            variants
-                .filter_map(|bytes| A::Message::decode(Bytes::from(bytes)).ok())
-                .collect()
+            variants.filter_map(|bytes| A::Message::decode(Bytes::from(bytes)).ok()).collect()
         };
         let messages_by_kind: Vec<Vec<A::Message>> =
             recording.messages.values().map(decode_variants).collect();
@@ -300,8 +277,7 @@ impl Visitor for MaliciousMember {
             messages_by_kind.len()
         );
         if expected_panic_count > FORGED_MESSAGE_COUNT / 2 || messages_by_kind.len() < 5 {
-            self.0
-                .push(format!("{}: hardly anything was tried", A::NAME));
+            self.0.push(format!("{}: hardly anything was tried", A::NAME));
         }
     }
 }

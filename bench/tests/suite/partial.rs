@@ -7,9 +7,9 @@ use raft::Raft;
 use std::time::Duration;
 
 fn print_row(shape: Shape, name: &str, verdict: Verdict) {
-    let progress = verdict.progress.map_or("none".to_string(), |elapsed| {
-        format!("{} ms", elapsed.as_millis())
-    });
+    let progress = verdict
+        .progress
+        .map_or("none".to_string(), |elapsed| format!("{} ms", elapsed.as_millis()));
     println!("{shape:<21} {name:<38} {progress:>9} {:>7}", verdict.epochs);
 }
 
@@ -17,29 +17,17 @@ fn print_row(shape: Shape, name: &str, verdict: Verdict) {
 /// stabilizes. Raft's results, with and without its two remedies, are printed.
 #[test]
 fn multipaxos_continues_in_every_case_of_partial_connectivity() {
-    println!(
-        "{:<21} {:<38} {:>9} {:>7}",
-        "shape", "algorithm", "progress", "leaders"
-    );
+    println!("{:<21} {:<38} {:>9} {:>7}", "shape", "algorithm", "progress", "leaders");
     let options = multipaxos::Options::default();
     let timeout = multipaxos_timeout(&options);
     for shape in Shape::ALL {
         let verdict = fail::<MultiPaxos>(shape, &options).expect("no invariant breaks");
         print_row(shape, "multipaxos", verdict);
-        assert!(
-            verdict
-                .progress
-                .is_some_and(|elapsed| elapsed <= 4 * timeout),
-            "{verdict:?}"
-        );
+        assert!(verdict.progress.is_some_and(|elapsed| elapsed <= 4 * timeout), "{verdict:?}");
         assert!(verdict.epochs <= 2, "{shape}: {verdict:?}");
         for (pre_vote, check_quorum) in [(false, false), (true, false), (false, true), (true, true)]
         {
-            let options = raft::Options {
-                pre_vote,
-                check_quorum,
-                ..raft::Options::default()
-            };
+            let options = raft::Options { pre_vote, check_quorum, ..raft::Options::default() };
             let verdict = fail::<Raft>(shape, &options).expect("no invariant breaks");
             let name = format!("raft pre-vote {pre_vote} check-quorum {check_quorum}");
             print_row(shape, &name, verdict);

@@ -16,29 +16,18 @@ use std::time::Duration;
 const MINUTE: Duration = Duration::from_secs(60);
 
 fn measure_idle_cost(allow_quiescence: Option<fn(&mut OverRaft)>) -> Idle {
-    let laboratory = Laboratory::<Options<Over<Raft>>> {
-        settle: MINUTE,
-        ..Laboratory::default()
-    };
+    let laboratory = Laboratory::<Options<Over<Raft>>> { settle: MINUTE, ..Laboratory::default() };
     let idle_cost = laboratory.idle::<OverRaft>(allow_quiescence, 10 * MINUTE);
     idle_cost.expect("no violation")
 }
 
 #[test]
 fn an_idle_coordinator_costs_next_to_nothing() {
-    let (awake_cost, quiescent_cost) = (
-        measure_idle_cost(None),
-        measure_idle_cost(Some(|machine| machine.may_rest(10))),
-    );
+    let (awake_cost, quiescent_cost) =
+        (measure_idle_cost(None), measure_idle_cost(Some(|machine| machine.may_rest(10))));
     println!("in ten minutes awake {awake_cost:?}, resting {quiescent_cost:?}");
-    assert!(
-        awake_cost.messages > 40_000 && awake_cost.records > 400,
-        "{awake_cost:?}"
-    );
-    assert!(
-        quiescent_cost.messages <= 100 && quiescent_cost.timers <= 100,
-        "{quiescent_cost:?}"
-    );
+    assert!(awake_cost.messages > 40_000 && awake_cost.records > 400, "{awake_cost:?}");
+    assert!(quiescent_cost.messages <= 100 && quiescent_cost.timers <= 100, "{quiescent_cost:?}");
     let records_and_leader_changes = (quiescent_cost.records, quiescent_cost.leader_changes);
     assert_eq!(records_and_leader_changes, (0, 0), "{quiescent_cost:?}");
 }
@@ -50,17 +39,10 @@ fn check_all_properties<A: Algorithm>() {
             0 => |machine| machine.may_rest(0),
             _ => |machine| machine.may_rest(2),
         };
-        let outcome = simulate(
-            seed,
-            RunOptions::default().with_quiescence(allow_quiescence),
-        )
-        .outcome;
+        let outcome =
+            simulate(seed, RunOptions::default().with_quiescence(allow_quiescence)).outcome;
         let violation = &outcome.violation;
-        assert!(
-            violation.is_none(),
-            "seed {seed}: {violation:?}\n{}",
-            outcome.drawn
-        );
+        assert!(violation.is_none(), "seed {seed}: {violation:?}\n{}", outcome.drawn);
     }
 }
 

@@ -24,27 +24,17 @@ fn check_all_properties<A: Algorithm>(seed_count: u64) {
         FaultKind::Pause,
         FaultKind::Powerloss,
     ] {
-        assert!(
-            summary.faults.contains_key(&kind),
-            "{kind} was never injected"
-        );
+        assert!(summary.faults.contains_key(&kind), "{kind} was never injected");
     }
     let completed_operations = summary.operations - summary.unknown;
     assert!(
         completed_operations > seed_count * 20,
         "too few operations completed: {completed_operations}"
     );
-    for name in [
-        "ac1_agreement",
-        "ac3_validity",
-        "decision_is_durable",
-        "one_disk",
-        "leadership_is_proven",
-    ] {
-        assert!(
-            summary.checks.get(name).is_some_and(|n| *n > 0),
-            "{name} was never checked"
-        );
+    for name in
+        ["ac1_agreement", "ac3_validity", "decision_is_durable", "one_disk", "leadership_is_proven"]
+    {
+        assert!(summary.checks.get(name).is_some_and(|n| *n > 0), "{name} was never checked");
     }
 }
 
@@ -74,10 +64,7 @@ fn responding_without_proof_of_leadership_is_found() {
         options.unproven = true;
         // The bug shows only while a deposed host keeps running, which these options make common.
         options.replicas = None;
-        options.group = raft::Options {
-            check_quorum: false,
-            ..Default::default()
-        };
+        options.group = raft::Options { check_quorum: false, ..Default::default() };
     };
     let violation = first_violation::<OverRaft>(0..SEEDS, &Settings::default(), &plant_bug);
     println!("{violation:?}");
@@ -97,19 +84,10 @@ fn only_a_machine_with_a_replica_elects_a_leader() {
         members.iter().filter(elects_leader).count()
     }
     for replicas in [1, 3] {
-        let coordinator_options = Options {
-            replicas: Some(replicas),
-            ..Options::default()
-        };
-        let shard_options = sharded::Options {
-            shards: 1,
-            replicas: Some(replicas),
-            ..sharded::Options::default()
-        };
-        assert_eq!(
-            count_electing_nodes::<OverRaft>(&coordinator_options),
-            replicas
-        );
+        let coordinator_options = Options { replicas: Some(replicas), ..Options::default() };
+        let shard_options =
+            sharded::Options { shards: 1, replicas: Some(replicas), ..sharded::Options::default() };
+        assert_eq!(count_electing_nodes::<OverRaft>(&coordinator_options), replicas);
         assert_eq!(count_electing_nodes::<OverShards>(&shard_options), replicas);
     }
 }
@@ -118,11 +96,7 @@ fn only_a_machine_with_a_replica_elects_a_leader() {
 #[test]
 fn a_machine_depends_on_a_majority_of_each_shard_that_it_does_not_replicate() {
     let members = Members::new((1..=4).map(NodeId)).expect("they are four");
-    let options = sharded::Options {
-        shards: 2,
-        replicas: Some(3),
-        ..sharded::Options::default()
-    };
+    let options = sharded::Options { shards: 2, replicas: Some(3), ..sharded::Options::default() };
     // Shard 1 is on machines 1 to 3, and shard 2 on machines 2 to 4.
     let dependencies = |node| OverShards::dependencies(&options, &members, NodeId(node));
     assert_eq!(dependencies(2), []);
@@ -131,8 +105,5 @@ fn a_machine_depends_on_a_majority_of_each_shard_that_it_does_not_replicate() {
     };
     assert_eq!(shard_dependency.check(|node| node.0 != 4), Ok(()));
     let expected_error = "cannot reach a majority of shard 2: no connection to nodes 3, 4";
-    assert_eq!(
-        shard_dependency.check(|node| node.0 < 3),
-        Err(expected_error.to_owned())
-    );
+    assert_eq!(shard_dependency.check(|node| node.0 < 3), Err(expected_error.to_owned()));
 }

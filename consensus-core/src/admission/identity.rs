@@ -24,41 +24,27 @@ impl OwnDisk {
     /// The disk with which an initial member bootstrapped the group.
     #[must_use]
     pub const fn initial(id: DiskId) -> Self {
-        Self {
-            id,
-            unnamed_from: Some(Index::ZERO),
-            is_first_disk: true,
-        }
+        Self { id, unnamed_from: Some(Index::ZERO), is_first_disk: true }
     }
 
     /// The disk of a node whose ID the group has never used before.
     #[must_use]
     pub const fn new_node(id: DiskId) -> Self {
-        Self {
-            unnamed_from: Some(Index(1)),
-            ..Self::initial(id)
-        }
+        Self { unnamed_from: Some(Index(1)), ..Self::initial(id) }
     }
 
     /// A disk that may replace an earlier disk of the same node. Only entries with its ID refer to
     /// it.
     #[must_use]
     pub const fn replacement(id: DiskId) -> Self {
-        Self {
-            id,
-            unnamed_from: None,
-            is_first_disk: false,
-        }
+        Self { id, unnamed_from: None, is_first_disk: false }
     }
 
     /// The same disk, for a node that the entry at `index` may have added without a disk ID.
     #[must_use]
     #[doc(alias = "with_first_index_without_disk_id")]
     pub const fn or_unnamed_from(self, index: Index) -> Self {
-        Self {
-            unnamed_from: Some(index),
-            ..self
-        }
+        Self { unnamed_from: Some(index), ..self }
     }
 
     /// The disk's ID.
@@ -85,9 +71,7 @@ impl OwnDisk {
     #[doc(alias = "is_referenced_by")]
     pub fn is_meant_by(&self, index: Index, member: &Member) -> bool {
         match member.disk == DiskId::default() {
-            true => self
-                .unnamed_from
-                .is_some_and(|first_index| index >= first_index),
+            true => self.unnamed_from.is_some_and(|first_index| index >= first_index),
             false => member.disk == self.id,
         }
     }
@@ -186,14 +170,7 @@ impl Roster {
         committed: Index,
         standing: Standing,
     ) -> Self {
-        Self {
-            log: 0,
-            members,
-            index,
-            committed,
-            leader_commit_index: Some(committed),
-            standing,
-        }
+        Self { log: 0, members, index, committed, leader_commit_index: Some(committed), standing }
     }
 
     /// The roster of `node` for a protocol that has no [rosters](crate::Algorithm::rosters) of its
@@ -232,22 +209,13 @@ impl Claim {
     /// A claim that is the same for all logs.
     #[must_use]
     pub const fn new(disk: DiskId, standing: Standing) -> Self {
-        Self {
-            disk,
-            standing,
-            logs: Vec::new(),
-        }
+        Self { disk, standing, logs: Vec::new() }
     }
 
     /// The claim of a node with these rosters.
     #[must_use]
     pub fn of(disk: OwnDisk, rosters: &[Roster]) -> Self {
-        if let [
-            Roster {
-                log: 0, standing, ..
-            },
-        ] = rosters
-        {
+        if let [Roster { log: 0, standing, .. }] = rosters {
             return Self::new(disk.id, *standing);
         }
         let added_logs = rosters.iter().filter_map(|roster| match roster.standing {
@@ -260,11 +228,7 @@ impl Claim {
             true => Standing::Added(Index::ZERO),
             false => disk.standing(NodeId(0), [], Index::ZERO),
         };
-        Self {
-            disk: disk.id,
-            standing,
-            logs,
-        }
+        Self { disk: disk.id, standing, logs }
     }
 
     /// The disk's standing in one log.

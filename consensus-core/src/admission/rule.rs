@@ -19,10 +19,7 @@ impl<'a> PeerHistory<'a> {
     /// Either part may be unknown.
     #[must_use]
     pub const fn new(bootstrap: Option<DiskId>, previous: Option<&'a Claim>) -> Self {
-        Self {
-            bootstrap,
-            previous,
-        }
+        Self { bootstrap, previous }
     }
 }
 
@@ -64,9 +61,7 @@ pub fn admit(
     };
     // A log that does not list the peer counts none of its votes or acknowledgements. The peer may
     // have been added by an entry that this node lacks, and may even lead.
-    let mut listings = rosters
-        .iter()
-        .filter_map(|roster| Listing::from_roster(roster, peer));
+    let mut listings = rosters.iter().filter_map(|roster| Listing::from_roster(roster, peer));
     listings.try_for_each(|listing| admit_in_log(listing, claim, history))
 }
 
@@ -82,12 +77,8 @@ struct Listing {
 }
 
 impl Listing {
-    const INITIAL_VOTER: Self = Self {
-        log: 0,
-        disk: None,
-        is_learner: false,
-        commit_index: Index::ZERO,
-    };
+    const INITIAL_VOTER: Self =
+        Self { log: 0, disk: None, is_learner: false, commit_index: Index::ZERO };
 
     fn from_roster(roster: &Roster, peer: NodeId) -> Option<Self> {
         let member = roster.members.find(peer)?;
@@ -107,9 +98,8 @@ fn admit_in_log(
     history: PeerHistory<'_>,
 ) -> Result<(), Rejection> {
     let standing = claim.standing_in(listing.log);
-    let other_disk_claim = history
-        .previous
-        .filter(|previous_claim| previous_claim.disk != claim.disk);
+    let other_disk_claim =
+        history.previous.filter(|previous_claim| previous_claim.disk != claim.disk);
     let other_standing =
         other_disk_claim.map(|previous_claim| previous_claim.standing_in(listing.log));
     let other_listed_at = other_standing.map_or(Index::ZERO, Standing::listed_at);

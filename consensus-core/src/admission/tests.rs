@@ -19,18 +19,11 @@ const THIRD_DISK: DiskId = DiskId(3);
 
 fn member(node: NodeId, disk: DiskId) -> Member {
     let context = bytes::Bytes::new();
-    Member {
-        node,
-        disk,
-        context,
-    }
+    Member { node, disk, context }
 }
 
 fn without_peer() -> Membership {
-    Membership {
-        voters: vec![member(NodeId(1), UNNAMED_DISK)],
-        ..Membership::default()
-    }
+    Membership { voters: vec![member(NodeId(1), UNNAMED_DISK)], ..Membership::default() }
 }
 
 fn with_peer_as_voter(disk: DiskId) -> Membership {
@@ -40,10 +33,7 @@ fn with_peer_as_voter(disk: DiskId) -> Membership {
 }
 
 fn with_peer_as_learner(disk: DiskId) -> Membership {
-    Membership {
-        learners: vec![member(PEER, disk)],
-        ..without_peer()
-    }
+    Membership { learners: vec![member(PEER, disk)], ..without_peer() }
 }
 
 fn roster(members: Membership, index: u64, commit_index: u64) -> Roster {
@@ -60,12 +50,7 @@ fn admit_peer(
     previous_claim: Option<&Claim>,
 ) -> Result<(), Rejection> {
     let rosters = core::slice::from_ref(roster);
-    admit(
-        Some(rosters),
-        PEER,
-        claim,
-        PeerHistory::new(None, previous_claim),
-    )
+    admit(Some(rosters), PEER, claim, PeerHistory::new(None, previous_claim))
 }
 
 /// The committed memberships of a peer that loses two disks.
@@ -79,9 +64,7 @@ fn two_readmissions() -> Vec<(Index, Membership)> {
         (50, with_peer_as_learner(THIRD_DISK)),
         (60, with_peer_as_voter(THIRD_DISK)),
     ];
-    history
-        .map(|(index, members)| (Index(index), members))
-        .into()
+    history.map(|(index, members)| (Index(index), members)).into()
 }
 
 /// Every prefix of that history at the receiver, against every prefix on every disk of the peer.
@@ -97,9 +80,8 @@ fn a_disk_is_counted_only_for_itself_or_once_it_has_caught_up() {
         let receiver = Roster::new(*index, members.clone(), *index, Initial);
         for (disk, added_at, lost_at) in disks {
             for peer_history_len in 1..=lost_at {
-                let own_history = history[..peer_history_len]
-                    .iter()
-                    .map(|(index, members)| (*index, members));
+                let own_history =
+                    history[..peer_history_len].iter().map(|(index, members)| (*index, members));
                 let standing = disk.standing(PEER, own_history, Index(u64::MAX));
                 let is_listed = disk.is_in(PEER, *index, members);
                 let is_later = receiver_position < added_at && added_at < peer_history_len;
@@ -118,20 +100,9 @@ fn a_disk_is_counted_only_for_itself_or_once_it_has_caught_up() {
 #[test]
 fn an_uncommitted_membership_at_a_higher_index_does_not_outrank_a_claim() {
     let claim = added_claim(THIRD_DISK, 50);
+    assert_eq!(admit_peer(&roster(with_peer_as_voter(SECOND_DISK), 70, 49), &claim, None), Ok(()));
     assert_eq!(
-        admit_peer(
-            &roster(with_peer_as_voter(SECOND_DISK), 70, 49),
-            &claim,
-            None
-        ),
-        Ok(())
-    );
-    assert_eq!(
-        admit_peer(
-            &roster(with_peer_as_voter(SECOND_DISK), 70, 50),
-            &claim,
-            None
-        ),
+        admit_peer(&roster(with_peer_as_voter(SECOND_DISK), 70, 50), &claim, None),
         Err(OtherDisk)
     );
 }
@@ -143,29 +114,18 @@ fn an_earlier_disk_is_rejected_once_a_later_one_was_seen() {
         roster(with_peer_as_voter(UNNAMED_DISK), 0, 5),
         roster(with_peer_as_voter(SECOND_DISK), 30, 35),
     ] {
-        assert_eq!(
-            admit_peer(&lagging_receiver, &third_claim, Some(&second_claim)),
-            Ok(())
-        );
+        assert_eq!(admit_peer(&lagging_receiver, &third_claim, Some(&second_claim)), Ok(()));
         assert_eq!(
             admit_peer(&lagging_receiver, &second_claim, Some(&third_claim)),
             Err(OtherDisk)
         );
         assert_eq!(
-            admit_peer(
-                &lagging_receiver,
-                &added_claim(SECOND_DISK, 50),
-                Some(&third_claim)
-            ),
+            admit_peer(&lagging_receiver, &added_claim(SECOND_DISK, 50), Some(&third_claim)),
             Err(OtherDisk)
         );
         // After a restart, a disk may claim a lower index than before.
         assert_eq!(
-            admit_peer(
-                &lagging_receiver,
-                &added_claim(THIRD_DISK, 40),
-                Some(&third_claim)
-            ),
+            admit_peer(&lagging_receiver, &added_claim(THIRD_DISK, 40), Some(&third_claim)),
             Ok(())
         );
     }
@@ -182,10 +142,8 @@ fn an_earlier_disk_is_rejected_once_a_later_one_was_seen() {
 
 #[test]
 fn an_unnamed_learner_may_have_any_disk_until_it_may_vote() {
-    let (blank_claim, initial_claim) = (
-        Claim::new(SECOND_DISK, Joining),
-        Claim::new(FIRST_DISK, Initial),
-    );
+    let (blank_claim, initial_claim) =
+        (Claim::new(SECOND_DISK, Joining), Claim::new(FIRST_DISK, Initial));
     assert_eq!(
         admit_peer(
             &roster(with_peer_as_learner(UNNAMED_DISK), 20, 20),
@@ -197,20 +155,14 @@ fn an_unnamed_learner_may_have_any_disk_until_it_may_vote() {
     let mut joint_members = with_peer_as_learner(UNNAMED_DISK);
     joint_members.outgoing = with_peer_as_voter(UNNAMED_DISK).voters;
     let mut members_with_other_learner = with_peer_as_voter(UNNAMED_DISK);
-    members_with_other_learner
-        .learners
-        .push(member(NodeId(4), UNNAMED_DISK));
+    members_with_other_learner.learners.push(member(NodeId(4), UNNAMED_DISK));
     let voting_rosters = [
         roster(with_peer_as_learner(UNNAMED_DISK), 20, 19),
         roster(joint_members, 20, 20),
         roster(members_with_other_learner, 20, 20),
     ];
     for roster in voting_rosters {
-        assert_eq!(
-            admit_peer(&roster, &blank_claim, None),
-            Err(NotReadmitted),
-            "{roster:?}"
-        );
+        assert_eq!(admit_peer(&roster, &blank_claim, None), Err(NotReadmitted), "{roster:?}");
     }
 }
 
@@ -229,16 +181,10 @@ fn an_unnamed_voter_keeps_its_disk_unless_another_one_is_shown_to_be_later() {
         (added_late, added_early, true),
     ];
     for (standing, previous_standing, is_admitted) in cases {
-        let (claim, previous_claim) = (
-            Claim::new(THIRD_DISK, standing),
-            Claim::new(SECOND_DISK, previous_standing),
-        );
+        let (claim, previous_claim) =
+            (Claim::new(THIRD_DISK, standing), Claim::new(SECOND_DISK, previous_standing));
         let result = admit_peer(&roster, &claim, Some(&previous_claim));
-        assert_eq!(
-            result.is_ok(),
-            is_admitted,
-            "{standing:?} after {previous_standing:?}"
-        );
+        assert_eq!(result.is_ok(), is_admitted, "{standing:?} after {previous_standing:?}");
         assert_eq!(admit_peer(&roster, &claim, Some(&claim)), Ok(()));
     }
 }
@@ -255,11 +201,7 @@ fn without_a_membership_the_bootstrap_disk_decides() {
 #[test]
 fn every_shard_has_to_admit_a_machine_by_its_own_indexes() {
     let shard_rosters = |standings: [Standing; 2], members: &Membership| {
-        let roster = |(log, standing)| Roster {
-            log,
-            standing,
-            ..roster(members.clone(), 30, 35)
-        };
+        let roster = |(log, standing)| Roster { log, standing, ..roster(members.clone(), 30, 35) };
         (1..).zip(standings).map(roster).collect::<Vec<_>>()
     };
     let lagging_receiver = shard_rosters([Initial; 2], &with_peer_as_voter(SECOND_DISK));
@@ -268,26 +210,15 @@ fn every_shard_has_to_admit_a_machine_by_its_own_indexes() {
             OwnDisk::replacement(THIRD_DISK),
             &shard_rosters(standings, &with_peer_as_voter(THIRD_DISK)),
         );
-        let result = admit(
-            Some(&lagging_receiver),
-            PEER,
-            &claim,
-            PeerHistory::default(),
-        );
+        let result = admit(Some(&lagging_receiver), PEER, &claim, PeerHistory::default());
         (claim.standing, result.is_ok())
     };
     let (added_early, added_late, added_in_all_logs) =
         (Added(Index(20)), Added(Index(50)), Added(Index::ZERO));
     assert_eq!(admits([added_late, added_late]), (added_in_all_logs, true));
-    assert_eq!(
-        admits([added_late, added_early]),
-        (added_in_all_logs, false)
-    );
+    assert_eq!(admits([added_late, added_early]), (added_in_all_logs, false));
     assert_eq!(admits([Joining, added_late]), (Joining, false));
-    assert_eq!(
-        Claim::of(OwnDisk::replacement(THIRD_DISK), &[]).standing,
-        Joining
-    );
+    assert_eq!(Claim::of(OwnDisk::replacement(THIRD_DISK), &[]).standing, Joining);
 }
 
 #[test]
@@ -296,23 +227,13 @@ fn an_unnamed_member_means_a_disk_from_the_entry_that_added_it() {
         (OwnDisk::initial(FIRST_DISK), [true, true, true]),
         (OwnDisk::new_node(FIRST_DISK), [false, true, true]),
         (OwnDisk::replacement(FIRST_DISK), [false, false, false]),
-        (
-            OwnDisk::replacement(FIRST_DISK).or_unnamed_from(Index(20)),
-            [false, false, true],
-        ),
+        (OwnDisk::replacement(FIRST_DISK).or_unnamed_from(Index(20)), [false, false, true]),
     ];
     for (disk, expected) in disks {
         let is_in = |members| [0, 19, 20].map(|index| disk.is_in(PEER, Index(index), &members));
+        assert_eq!(is_in(with_peer_as_voter(UNNAMED_DISK)), expected, "{disk:?}");
         assert_eq!(
-            is_in(with_peer_as_voter(UNNAMED_DISK)),
-            expected,
-            "{disk:?}"
-        );
-        assert_eq!(
-            (
-                is_in(with_peer_as_voter(FIRST_DISK)),
-                is_in(with_peer_as_voter(SECOND_DISK))
-            ),
+            (is_in(with_peer_as_voter(FIRST_DISK)), is_in(with_peer_as_voter(SECOND_DISK))),
             ([true; 3], [false; 3])
         );
         assert_eq!(disk.unnamed_from().is_some(), expected[2]);
@@ -323,9 +244,7 @@ fn an_unnamed_member_means_a_disk_from_the_entry_that_added_it() {
 fn a_disk_claims_only_committed_indexes() {
     let history = two_readmissions();
     let standing = |disk: OwnDisk, history_len: usize, commit_index| {
-        let own_history = history[..history_len]
-            .iter()
-            .map(|(index, members)| (*index, members));
+        let own_history = history[..history_len].iter().map(|(index, members)| (*index, members));
         disk.standing(PEER, own_history, Index(commit_index))
     };
     let second_disk = OwnDisk::replacement(SECOND_DISK);
@@ -333,24 +252,15 @@ fn a_disk_claims_only_committed_indexes() {
     assert_eq!(standing(second_disk, 4, 29), Added(Index(20)));
     assert_eq!(standing(second_disk, 4, 30), Added(Index(30)));
     // An initial member that was added again under its disk ID.
-    assert_eq!(
-        standing(OwnDisk::initial(SECOND_DISK), 3, 20),
-        Added(Index(20))
-    );
-    assert_eq!(
-        standing(OwnDisk::new_node(THIRD_DISK), 0, 0),
-        Added(Index::ZERO)
-    );
+    assert_eq!(standing(OwnDisk::initial(SECOND_DISK), 3, 20), Added(Index(20)));
+    assert_eq!(standing(OwnDisk::new_node(THIRD_DISK), 0, 0), Added(Index::ZERO));
 }
 
 #[test]
 fn the_membership_of_a_service_stands_in_for_a_roster() {
     for (is_settled, claimed_index) in [(true, 20), (false, 0)] {
-        let group = Group {
-            index: Index(20),
-            members: with_peer_as_learner(SECOND_DISK),
-            is_settled,
-        };
+        let group =
+            Group { index: Index(20), members: with_peer_as_learner(SECOND_DISK), is_settled };
         let roster = Roster::of_group(&group, PEER, OwnDisk::replacement(SECOND_DISK));
         assert_eq!(
             Claim::of(OwnDisk::replacement(SECOND_DISK), &[roster]),
@@ -364,19 +274,10 @@ fn an_initial_disk_stays_initial_until_an_entry_names_it() {
     let standing =
         |disk: OwnDisk, members: Membership| disk.standing(PEER, [(Index(5), &members)], Index(5));
     let initial_disk = OwnDisk::initial(FIRST_DISK);
-    assert_eq!(
-        standing(initial_disk, with_peer_as_voter(UNNAMED_DISK)),
-        Initial
-    );
-    assert_eq!(
-        standing(initial_disk, with_peer_as_voter(FIRST_DISK)),
-        Added(Index(5))
-    );
+    assert_eq!(standing(initial_disk, with_peer_as_voter(UNNAMED_DISK)), Initial);
+    assert_eq!(standing(initial_disk, with_peer_as_voter(FIRST_DISK)), Added(Index(5)));
     let new_node_disk = OwnDisk::new_node(FIRST_DISK);
-    assert_eq!(
-        standing(new_node_disk, with_peer_as_voter(UNNAMED_DISK)),
-        Added(Index(5))
-    );
+    assert_eq!(standing(new_node_disk, with_peer_as_voter(UNNAMED_DISK)), Added(Index(5)));
 }
 
 #[test]

@@ -39,16 +39,11 @@ impl Checksum {
     /// # Errors
     /// If the state cannot be read, or once `is_cancelled` returns `true`.
     pub fn compute(self, is_cancelled: &dyn Fn() -> bool) -> Result<u64, ChecksumError> {
-        let mut digest = Digest {
-            ordered_hasher: StableHasher::default(),
-            unordered_sum: 0,
-            is_cancelled,
-        };
+        let mut digest =
+            Digest { ordered_hasher: StableHasher::default(), unordered_sum: 0, is_cancelled };
         (self.0)(&mut digest)?;
         digest.check_cancelled()?;
-        digest
-            .ordered_hasher
-            .write(&digest.unordered_sum.to_le_bytes());
+        digest.ordered_hasher.write(&digest.unordered_sum.to_le_bytes());
         Ok(digest.ordered_hasher.finish())
     }
 }
@@ -61,10 +56,7 @@ impl fmt::Debug for Checksum {
 
 /// SipHash-2-4 with a zero key. The suggested replacement, `DefaultHasher`, may change between
 /// Rust releases, but replicas of different builds must agree.
-#[expect(
-    deprecated,
-    reason = "`core` has no other hasher with a fixed algorithm"
-)]
+#[expect(deprecated, reason = "`core` has no other hasher with a fixed algorithm")]
 pub(crate) type StableHasher = core::hash::SipHasher;
 
 /// Accumulates a checksum that is the same on every platform and in every release.

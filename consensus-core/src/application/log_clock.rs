@@ -24,10 +24,7 @@ impl Field for Tick {
 
     fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
         let words = [u64::take(input)?, u64::take(input)?];
-        Ok(Self {
-            epoch: Epoch::from_words(words),
-            led: u64::take(input)?,
-        })
+        Ok(Self { epoch: Epoch::from_words(words), led: u64::take(input)? })
     }
 }
 
@@ -67,10 +64,7 @@ pub struct LogClock {
 
 impl Default for LogClock {
     fn default() -> Self {
-        let last = Tick {
-            epoch: Epoch::ZERO,
-            led: 0,
-        };
+        let last = Tick { epoch: Epoch::ZERO, led: 0 };
         Self { now: 0, last }
     }
 }
@@ -104,10 +98,7 @@ impl Field for LogClock {
     }
 
     fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(Self {
-            now: u64::take(input)?,
-            last: Tick::take(input)?,
-        })
+        Ok(Self { now: u64::take(input)?, last: Tick::take(input)? })
     }
 }
 
@@ -124,10 +115,7 @@ mod tests {
             ciborium::into_writer(value, &mut bytes).expect("memory takes it");
             ciborium::from_reader(bytes.as_slice()).expect("it was written just now")
         }
-        let tick = |leader_time_ms| Tick {
-            epoch: Epoch::of_term(3),
-            led: leader_time_ms,
-        };
+        let tick = |leader_time_ms| Tick { epoch: Epoch::of_term(3), led: leader_time_ms };
         let mut clock = LogClock::default();
         clock.advance(tick(5));
         clock.advance(round_trip(&tick(9)));
@@ -139,10 +127,7 @@ mod tests {
         let mut clock = LogClock::default();
         for (term, leader_time_ms) in ticks {
             let (epoch, leader_time_ms) = (Epoch::of_term(*term), *leader_time_ms);
-            clock.advance(Tick {
-                epoch,
-                led: leader_time_ms,
-            });
+            clock.advance(Tick { epoch, led: leader_time_ms });
         }
         clock.now()
     }
@@ -157,10 +142,7 @@ mod tests {
     #[test]
     fn two_leaders_never_count_the_same_time() {
         let ms = Duration::from_millis;
-        assert_eq!(
-            time_after(&[(1, 0), (1, 10), (2, 0), (1, 90), (2, 70)]),
-            ms(80)
-        );
+        assert_eq!(time_after(&[(1, 0), (1, 10), (2, 0), (1, 90), (2, 70)]), ms(80));
         assert_eq!(time_after(&[(1, 0), (2, 100), (2, 130)]), ms(30));
     }
 
@@ -175,10 +157,7 @@ mod tests {
         let mut clock = LogClock::default();
         for (term, leader_time_ms) in [(3, 0), (3, 70), (u64::MAX, 2)] {
             let epoch = Epoch::of_term(term);
-            clock.advance(Tick {
-                epoch,
-                led: leader_time_ms,
-            });
+            clock.advance(Tick { epoch, led: leader_time_ms });
         }
         let mut bytes = Vec::new();
         clock.put(&mut bytes);

@@ -196,9 +196,6 @@ pub struct OnDisk {
 impl OnDisk {
     /// The state at `location`, which has stored `owner`.
     pub fn new(location: impl Into<String>, owner: Option<String>) -> Self {
-        Self {
-            location: location.into(),
-            owner,
-        }
+        Self { location: location.into(), owner }
     }
 }

@@ -356,10 +356,7 @@ where
     }
 
     fn restore(&mut self, chunks: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
-        let reader = ChunkReader {
-            chunk: Bytes::new(),
-            chunks,
-        };
+        let reader = ChunkReader { chunk: Bytes::new(), chunks };
         let state = ciborium::from_reader(reader);
         self.0 = state.map_err(|_| "its bytes are not a state of this program")?;
         Ok(())
@@ -603,10 +600,7 @@ mod tests {
         }
 
         let replica = Typed(Clock::default());
-        let tick = Some(Tick {
-            epoch: crate::Epoch::of_term(7),
-            led: 5,
-        });
+        let tick = Some(Tick { epoch: crate::Epoch::of_term(7), led: 5 });
         let tick_in = |body: Result<Bytes, _>| StateMachine::tick_in(&replica, &body.unwrap());
         assert_eq!(tick_in(command::<Clock>(&tick)), tick);
         assert_eq!(tick_in(command::<Clock>(&None)), None);
@@ -646,10 +640,7 @@ mod tests {
         let result =
             std::panic::catch_unwind(core::panic::AssertUnwindSafe(|| too_deep_snapshot.next()));
         let panic_message = *result.unwrap_err().downcast::<String>().unwrap();
-        assert!(
-            panic_message.contains("could not be restored"),
-            "{panic_message}"
-        );
+        assert!(panic_message.contains("could not be restored"), "{panic_message}");
     }
 
     /// The module documentation warns of this and names the remedy.
@@ -665,10 +656,7 @@ mod tests {
         }
         assert_eq!(round_trip(&Some(None::<u8>)), None);
         assert_eq!(round_trip(&Some(())), None);
-        assert_eq!(
-            round_trip(&[Found::Nothing, Found::Empty]),
-            [Found::Nothing, Found::Empty]
-        );
+        assert_eq!(round_trip(&[Found::Nothing, Found::Empty]), [Found::Nothing, Found::Empty]);
     }
 
     #[test]
@@ -679,13 +667,7 @@ mod tests {
         }
         let words = BTreeMap::from([((1, "a".into()), vec![2])]);
         let mut bytes = Vec::new();
-        ciborium::into_writer(
-            &OlderStore {
-                words: words.clone(),
-            },
-            &mut bytes,
-        )
-        .unwrap();
+        ciborium::into_writer(&OlderStore { words: words.clone() }, &mut bytes).unwrap();
         let mut replica = Typed(Store::default());
         replica.restore([Bytes::from(bytes)].into_iter()).unwrap();
         assert_eq!(replica.0.words, words);

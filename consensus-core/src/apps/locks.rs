@@ -64,10 +64,7 @@ impl Locks {
     /// An empty table.
     #[must_use]
     pub fn new(policy: LockPolicy) -> Self {
-        Self {
-            policy,
-            ..Self::default()
-        }
+        Self { policy, ..Self::default() }
     }
 
     /// Requests the locks of all `accounts`. Does nothing if the transaction is already known.
@@ -86,24 +83,11 @@ impl Locks {
         let age = (age, transaction);
         // Most transactions find all their locks free, and never enter the queue.
         let mut try_lock = |account: u64| {
-            *self
-                .holders
-                .get_or_insert_with(&account, || (account, transaction))
-                == transaction
+            *self.holders.get_or_insert_with(&account, || (account, transaction)) == transaction
         };
-        let held_count = accounts
-            .iter()
-            .take_while(|account| try_lock(**account))
-            .count();
+        let held_count = accounts.iter().take_while(|account| try_lock(**account)).count();
         let is_granted = held_count == accounts.len();
-        self.requests.insert(
-            transaction,
-            LockRequest {
-                age,
-                accounts,
-                held_count,
-            },
-        );
+        self.requests.insert(transaction, LockRequest { age, accounts, held_count });
         if is_granted {
             return verdicts.push(Verdict::Granted(transaction));
         }
@@ -122,14 +106,8 @@ impl Locks {
             self.holders.insert(*account, transaction);
         }
         let held_count = accounts.len();
-        self.requests.insert(
-            transaction,
-            LockRequest {
-                age: (age, transaction),
-                accounts,
-                held_count,
-            },
-        );
+        self.requests
+            .insert(transaction, LockRequest { age: (age, transaction), accounts, held_count });
     }
 
     /// Releases all locks of a transaction and offers them to the waiters.
@@ -175,12 +153,7 @@ impl Locks {
     /// rejected in a row.
     fn offer_locks_to_waiters(&mut self, verdicts: &mut Vec<Verdict>) {
         let mut cursor = Bound::Unbounded;
-        while let Some(age) = self
-            .waiting
-            .range((cursor, Bound::Unbounded))
-            .next()
-            .copied()
-        {
+        while let Some(age) = self.waiting.range((cursor, Bound::Unbounded)).next().copied() {
             self.has_freed_locks = false;
             self.acquire_remaining(age.1, verdicts);
             cursor = match self.has_freed_locks {
@@ -225,10 +198,7 @@ impl Locks {
         holder: Transaction,
         verdicts: &mut Vec<Verdict>,
     ) -> bool {
-        let Some(holder_age) = self
-            .requests
-            .get(&holder)
-            .map(|lock_request| lock_request.age)
+        let Some(holder_age) = self.requests.get(&holder).map(|lock_request| lock_request.age)
         else {
             return false;
         };
@@ -263,11 +233,7 @@ mod tests {
     use alloc::vec;
 
     fn transaction_id(sequence: u64) -> Transaction {
-        Transaction {
-            coordinator: NodeId(1),
-            boot: Boot(1),
-            sequence,
-        }
+        Transaction { coordinator: NodeId(1), boot: Boot(1), sequence }
     }
 
     fn table(policy: LockPolicy) -> (Locks, Vec<Verdict>) {
@@ -281,10 +247,7 @@ mod tests {
         locks.acquire(transaction_id(2), 2, vec![4, 5], &mut verdicts);
         assert_eq!(
             verdicts,
-            [
-                Verdict::Granted(transaction_id(1)),
-                Verdict::Refused(transaction_id(2))
-            ]
+            [Verdict::Granted(transaction_id(1)), Verdict::Refused(transaction_id(2))]
         );
         assert_eq!(locks.held(), 1, "the rejected transaction holds no lock");
     }
@@ -297,10 +260,7 @@ mod tests {
         locks.acquire(transaction_id(1), 1, vec![5], &mut verdicts);
         assert_eq!(
             verdicts,
-            [
-                Verdict::Granted(transaction_id(2)),
-                Verdict::Refused(transaction_id(3))
-            ]
+            [Verdict::Granted(transaction_id(2)), Verdict::Refused(transaction_id(3))]
         );
         verdicts.clear();
         locks.release(transaction_id(2), &mut verdicts);
@@ -332,12 +292,7 @@ mod tests {
     fn thousands_may_be_rejected_in_a_row() {
         let (mut locks, mut verdicts) = table(LockPolicy::WaitDie);
         let (hot_account, waiter_count) = (u64::MAX, 10_000);
-        locks.acquire(
-            transaction_id(waiter_count),
-            waiter_count,
-            vec![hot_account],
-            &mut verdicts,
-        );
+        locks.acquire(transaction_id(waiter_count), waiter_count, vec![hot_account], &mut verdicts);
         for sequence in (0..waiter_count).rev() {
             // Each waiter holds a lock of its own, so that every rejection frees one.
             locks.acquire(
@@ -384,11 +339,7 @@ mod tests {
     /// TP-29: opposite orders do not deadlock at one node, under any policy.
     #[test]
     fn all_locks_are_free_after_all_transactions_end() {
-        for policy in [
-            LockPolicy::NoWait,
-            LockPolicy::WaitDie,
-            LockPolicy::WoundWait,
-        ] {
+        for policy in [LockPolicy::NoWait, LockPolicy::WaitDie, LockPolicy::WoundWait] {
             let (mut locks, mut verdicts) = table(policy);
             for sequence in 0..50u64 {
                 locks.acquire(

@@ -75,10 +75,7 @@ impl Outcomes {
         transaction: Transaction,
         outcome: Outcome,
     ) -> Result<(), Broken> {
-        let node_outcome = *self
-            .outcomes_by_node
-            .entry((transaction, node))
-            .or_insert(outcome);
+        let node_outcome = *self.outcomes_by_node.entry((transaction, node)).or_insert(outcome);
         if node_outcome != outcome {
             return Err(Broken::Stability {
                 transaction,
@@ -87,10 +84,8 @@ impl Outcomes {
                 then: outcome,
             });
         }
-        let (first_node, first_outcome) = *self
-            .first_reports
-            .entry(transaction)
-            .or_insert((node, outcome));
+        let (first_node, first_outcome) =
+            *self.first_reports.entry(transaction).or_insert((node, outcome));
         if first_outcome != outcome {
             return Err(Broken::Agreement {
                 transaction,
@@ -106,9 +101,7 @@ impl Outcomes {
     /// The outcome of a transaction, if any node has reported it.
     #[must_use]
     pub fn of(&self, transaction: Transaction) -> Option<Outcome> {
-        self.first_reports
-            .get(&transaction)
-            .map(|(_, outcome)| *outcome)
+        self.first_reports.get(&transaction).map(|(_, outcome)| *outcome)
     }
 
     /// The number of transactions that ended with `outcome`.
@@ -156,23 +149,14 @@ mod tests {
     use super::*;
     use crate::Boot;
 
-    const TRANSACTION: Transaction = Transaction {
-        coordinator: NodeId(1),
-        boot: Boot(1),
-        sequence: 1,
-    };
+    const TRANSACTION: Transaction =
+        Transaction { coordinator: NodeId(1), boot: Boot(1), sequence: 1 };
 
     #[test]
     fn two_outcomes_of_one_transaction_break_agreement() {
         let mut outcomes = Outcomes::default();
-        assert_eq!(
-            outcomes.record(NodeId(1), TRANSACTION, Outcome::Commit),
-            Ok(())
-        );
-        assert_eq!(
-            outcomes.record(NodeId(2), TRANSACTION, Outcome::Commit),
-            Ok(())
-        );
+        assert_eq!(outcomes.record(NodeId(1), TRANSACTION, Outcome::Commit), Ok(()));
+        assert_eq!(outcomes.record(NodeId(2), TRANSACTION, Outcome::Commit), Ok(()));
         assert!(matches!(
             outcomes.record(NodeId(3), TRANSACTION, Outcome::Abort),
             Err(Broken::Agreement { .. })
@@ -182,26 +166,14 @@ mod tests {
     #[test]
     fn a_reversed_outcome_breaks_stability() {
         let mut outcomes = Outcomes::default();
-        assert_eq!(
-            outcomes.record(NodeId(1), TRANSACTION, Outcome::Abort),
-            Ok(())
-        );
-        assert_eq!(
-            outcomes.record(NodeId(1), TRANSACTION, Outcome::Abort),
-            Ok(())
-        );
+        assert_eq!(outcomes.record(NodeId(1), TRANSACTION, Outcome::Abort), Ok(()));
+        assert_eq!(outcomes.record(NodeId(1), TRANSACTION, Outcome::Abort), Ok(()));
         assert!(matches!(
             outcomes.record(NodeId(1), TRANSACTION, Outcome::Commit),
             Err(Broken::Stability { .. })
         ));
         assert_eq!(outcomes.of(TRANSACTION), Some(Outcome::Abort));
-        assert_eq!(
-            (
-                outcomes.count(Outcome::Commit),
-                outcomes.count(Outcome::Abort)
-            ),
-            (0, 1)
-        );
+        assert_eq!((outcomes.count(Outcome::Commit), outcomes.count(Outcome::Abort)), (0, 1));
     }
 
     #[test]

@@ -13,10 +13,7 @@
 
 pub mod atomicity;
 pub mod history;
-#[expect(
-    clippy::disallowed_types,
-    reason = "hash tables are looked up and never iterated"
-)]
+#[expect(clippy::disallowed_types, reason = "hash tables are looked up and never iterated")]
 pub mod linearizable;
 pub mod serializable;
 

@@ -103,9 +103,8 @@ impl Graph<'_> {
         for entry_index in 0..self.entries.len() {
             let invoked = self.entries[entry_index].invoked;
             let returned_count = points.partition_point(|(returned_at, _)| *returned_at < invoked);
-            if let Some((_, point)) = returned_count
-                .checked_sub(1)
-                .map(|last_index| points[last_index])
+            if let Some((_, point)) =
+                returned_count.checked_sub(1).map(|last_index| points[last_index])
             {
                 self.add_edge(point, entry_index, Edge::Time);
             }
@@ -194,14 +193,8 @@ struct PrefixPoints {
 pub fn check(entries: &[Entry]) -> Result<usize, Unserializable> {
     let mut index_by_element = BTreeMap::new();
     for (entry_index, entry) in entries.iter().enumerate() {
-        if index_by_element
-            .insert(entry.element, entry_index)
-            .is_some()
-        {
-            return Err(violation(format!(
-                "element {} is not unique",
-                entry.element
-            )));
+        if index_by_element.insert(entry.element, entry_index).is_some() {
+            return Err(violation(format!("element {} is not unique", entry.element)));
         }
     }
     let mut longest_lists: BTreeMap<u64, &[u64]> = BTreeMap::new();
@@ -218,17 +211,11 @@ pub fn check(entries: &[Entry]) -> Result<usize, Unserializable> {
         }
         *longest_list = longer_list;
     }
-    let mut graph = Graph {
-        entries,
-        successors: vec![Vec::new(); entries.len()],
-    };
+    let mut graph = Graph { entries, successors: vec![Vec::new(); entries.len()] };
     // For each key, the points after the last element that was read.
     let mut prefix_points_by_key = BTreeMap::new();
     // A transaction with unknown outcome has taken effect if an element of it was read.
-    let mut took_effect: Vec<bool> = entries
-        .iter()
-        .map(|entry| entry.returned.is_some())
-        .collect();
+    let mut took_effect: Vec<bool> = entries.iter().map(|entry| entry.returned.is_some()).collect();
     for (key, list) in &longest_lists {
         let (mut writers, mut seen_writers) = (Vec::with_capacity(list.len()), BTreeSet::new());
         for element in *list {
@@ -278,11 +265,7 @@ pub fn check(entries: &[Entry]) -> Result<usize, Unserializable> {
                 )));
             }
             if let Some(last_index) = list.len().checked_sub(1) {
-                graph.add_edge(
-                    prefix_points.writers[last_index],
-                    entry_index,
-                    Edge::Key(*key),
-                );
+                graph.add_edge(prefix_points.writers[last_index], entry_index, Edge::Key(*key));
             }
             match prefix_points.writers.get(list.len()) {
                 Some(next_writer) => graph.add_edge(entry_index, *next_writer, Edge::Key(*key)),
@@ -303,19 +286,11 @@ pub fn check(entries: &[Entry]) -> Result<usize, Unserializable> {
                 continue;
             };
             if !fully_read_keys.contains(key) {
-                graph.add_edge(
-                    prefix_points.before_unread_appends,
-                    entry_index,
-                    Edge::Key(*key),
-                );
+                graph.add_edge(prefix_points.before_unread_appends, entry_index, Edge::Key(*key));
                 continue;
             }
             graph.add_edge(prefix_points.after_readers, entry_index, Edge::Key(*key));
-            graph.add_edge(
-                entry_index,
-                prefix_points.before_unread_appends,
-                Edge::Key(*key),
-            );
+            graph.add_edge(entry_index, prefix_points.before_unread_appends, Edge::Key(*key));
             // Each of two such transactions would have to be the first to append.
             if let Some(other_appender) = prefix_points.reading_appender.replace(entry_index) {
                 graph.add_edge(entry_index, other_appender, Edge::Key(*key));
@@ -346,10 +321,7 @@ mod tests {
             invoked: Time::from_nanos(invoked),
             returned: (returned > 0).then_some(Time::from_nanos(returned)),
             appended: appended.to_vec(),
-            read: read
-                .iter()
-                .map(|(key, list)| (*key, list.to_vec()))
-                .collect(),
+            read: read.iter().map(|(key, list)| (*key, list.to_vec())).collect(),
         }
     }
 
@@ -427,12 +399,8 @@ mod tests {
 
     #[test]
     fn a_lost_commit_is_found_unless_its_outcome_is_unknown() {
-        let history_returned_at = |returned| {
-            [
-                entry(1, (1, returned), &[1], &[]),
-                entry(2, (5, 9), &[], &[(1, &[])]),
-            ]
-        };
+        let history_returned_at =
+            |returned| [entry(1, (1, returned), &[1], &[]), entry(2, (5, 9), &[], &[(1, &[])])];
         assert!(check(&history_returned_at(2)).is_err());
         assert_eq!(check(&history_returned_at(0)), Ok(2));
     }
@@ -463,10 +431,7 @@ mod tests {
     #[test]
     fn an_unwritten_or_duplicate_element_is_found() {
         for list in [&[7][..], &[1, 1]] {
-            let entries = [
-                entry(1, (1, 2), &[1], &[]),
-                entry(2, (5, 9), &[], &[(1, list)]),
-            ];
+            let entries = [entry(1, (1, 2), &[1], &[]), entry(2, (5, 9), &[], &[(1, list)])];
             assert!(check(&entries).is_err());
         }
     }

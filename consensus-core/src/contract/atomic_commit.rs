@@ -73,12 +73,7 @@ impl Unresolved {
     /// `since`.
     #[must_use]
     pub const fn new(in_doubt: usize, since: Option<Time>) -> Self {
-        Self {
-            in_doubt,
-            since,
-            damage: 0,
-            unconfirmed: None,
-        }
+        Self { in_doubt, since, damage: 0, unconfirmed: None }
     }
 
     /// Merges the summaries of two colocated nodes, which share a clock.
@@ -143,11 +138,7 @@ impl Field for Outcome {
         (*self == Self::Commit).put(out);
     }
     fn take(input: &mut wire::Decoder) -> Result<Self, wire::DecodeError> {
-        Ok(if bool::take(input)? {
-            Self::Commit
-        } else {
-            Self::Abort
-        })
+        Ok(if bool::take(input)? { Self::Commit } else { Self::Abort })
     }
 }
 
@@ -257,10 +248,7 @@ impl Request {
     /// Whether this request is for the coordinator rather than for this node's participant.
     #[must_use]
     pub const fn is_for_coordinator(&self) -> bool {
-        matches!(
-            self,
-            Self::Begin { .. } | Self::Abort { .. } | Self::Inquire { .. }
-        )
+        matches!(self, Self::Begin { .. } | Self::Abort { .. } | Self::Inquire { .. })
     }
 
     /// The rejection of this request by a node that runs no coordinator, or `None` if the request
@@ -268,10 +256,9 @@ impl Request {
     #[must_use]
     pub const fn refusal(&self, hint: Option<NodeId>) -> Option<Event> {
         match self {
-            Self::Begin { token, .. } | Self::Inquire { token, .. } => Some(Event::Rejected {
-                token: *token,
-                reason: Reason::NotCoordinator { hint },
-            }),
+            Self::Begin { token, .. } | Self::Inquire { token, .. } => {
+                Some(Event::Rejected { token: *token, reason: Reason::NotCoordinator { hint } })
+            }
             _ => None,
         }
     }

@@ -51,8 +51,7 @@ impl History {
         if entries.first() > next_index {
             return false;
         }
-        self.runs
-            .extend(entries.cut(next_index..entries.last().next()));
+        self.runs.extend(entries.cut(next_index..entries.last().next()));
         true
     }
 
@@ -140,16 +139,10 @@ mod tests {
             disk: crate::DiskId::default(),
             context: bytes::Bytes::new(),
         };
-        let members = Membership {
-            voters: alloc::vec![member],
-            ..Membership::default()
-        };
+        let members = Membership { voters: alloc::vec![member], ..Membership::default() };
         let new_history = history.founded_by(&members);
         assert_eq!(new_history.runs[0].kind(), EntryKind::Noop);
-        assert_eq!(
-            (new_history.runs[0].first(), new_history.runs[0].count()),
-            (Index(6), 1)
-        );
+        assert_eq!((new_history.runs[0].first(), new_history.runs[0].count()), (Index(6), 1));
         assert_eq!(new_history.runs[1].kind(), EntryKind::Command);
         let manifest = new_history.snapshot.expect("it had one");
         assert_eq!((manifest.members, manifest.coming.len()), (members, 0));

@@ -51,11 +51,7 @@ impl Membership {
         is_caught_up: &impl Fn(NodeId) -> bool,
     ) -> Result<(), Reason> {
         let contains = |membership: &Self, node| {
-            membership
-                .voters
-                .iter()
-                .chain(&membership.learners)
-                .any(|m| m.node == node)
+            membership.voters.iter().chain(&membership.learners).any(|m| m.node == node)
         };
         match change {
             MemberChange::AddLearner(member) => {
@@ -96,9 +92,7 @@ impl Membership {
     #[must_use]
     pub fn find(&self, node: NodeId) -> Option<&Member> {
         let voters = self.voters.iter().chain(&self.outgoing);
-        voters
-            .chain(&self.learners)
-            .find(|member| member.node == node)
+        voters.chain(&self.learners).find(|member| member.node == node)
     }
 
     /// All members, voting or not.
@@ -138,9 +132,7 @@ impl Run {
     /// The memberships in these entries, each with its index.
     pub fn memberships(&self) -> impl Iterator<Item = (Index, Membership)> + '_ {
         let is_membership_run = self.kind() == EntryKind::Membership;
-        let entries = self
-            .iter()
-            .take(if is_membership_run { usize::MAX } else { 0 });
+        let entries = self.iter().take(if is_membership_run { usize::MAX } else { 0 });
         let indexed_entries = entries.zip(self.first().0..);
         indexed_entries
             .filter_map(|(entry, index)| Some((Index(index), Membership::from_entry(entry)?)))
@@ -154,8 +146,7 @@ impl Manifest {
     #[doc(alias = "newest_membership")]
     pub fn newest(&self) -> (Index, &Membership) {
         let newest_pending = self.coming.last();
-        newest_pending.map_or((self.index, &self.members), |(entry_index, members)| {
-            (*entry_index, members)
-        })
+        newest_pending
+            .map_or((self.index, &self.members), |(entry_index, members)| (*entry_index, members))
     }
 }

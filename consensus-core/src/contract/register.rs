@@ -82,10 +82,7 @@ impl Field for Instance {
         self.version.put(out);
     }
     fn take(input: &mut wire::Decoder) -> Result<Self, wire::DecodeError> {
-        Ok(Self {
-            key: Field::take(input)?,
-            version: Field::take(input)?,
-        })
+        Ok(Self { key: Field::take(input)?, version: Field::take(input)? })
     }
 }
 

@@ -376,9 +376,6 @@ impl Field for Epoch {
         wire::put_varint(owner, out);
     }
     fn take(input: &mut wire::Decoder) -> Result<Self, wire::DecodeError> {
-        Ok(Self::from_words([
-            input.varint("epoch")?,
-            input.varint("epoch")?,
-        ]))
+        Ok(Self::from_words([input.varint("epoch")?, input.varint("epoch")?]))
     }
 }

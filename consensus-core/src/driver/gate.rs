@@ -95,14 +95,10 @@ impl Gate {
         effects: &mut Effects<P>,
         outlet: &mut impl Outlet<P::Message, P::Event>,
     ) {
-        debug_assert_eq!(
-            self.durable, effects.durable_lsn,
-            "gate and effects belong together"
-        );
-        hot_vec::drain_each(
-            &mut effects.early_messages,
-            |(to, message, early_send_reason)| outlet.early_message(to, message, early_send_reason),
-        );
+        debug_assert_eq!(self.durable, effects.durable_lsn, "gate and effects belong together");
+        hot_vec::drain_each(&mut effects.early_messages, |(to, message, early_send_reason)| {
+            outlet.early_message(to, message, early_send_reason)
+        });
         if effects.forced_lsn <= self.durable {
             // Every forced record is durable, so `open` has already delivered all earlier batches
             // and this batch overtakes nothing.
@@ -123,8 +119,7 @@ impl Gate {
             if effects.last_lsn <= self.durable {
                 outlet.release(before_lsn);
             } else {
-                self.pending_releases
-                    .push_back((effects.last_lsn, before_lsn));
+                self.pending_releases.push_back((effects.last_lsn, before_lsn));
             }
         }
     }
@@ -143,17 +138,12 @@ impl Gate {
                 self.extend_last_events(early_event_count);
                 effects.held_event_count += early_event_count;
             } else {
-                effects
-                    .events
-                    .drain(..early_event_count)
-                    .for_each(|event| outlet.event(event));
+                effects.events.drain(..early_event_count).for_each(|event| outlet.event(event));
             }
         }
         // A batch that holds nothing needs no `HeldBatch`.
-        let (messages_end, events_end) = self
-            .held_batches
-            .back()
-            .map_or((0, 0), |batch| (batch.messages_end, batch.events_end));
+        let (messages_end, events_end) =
+            self.held_batches.back().map_or((0, 0), |batch| (batch.messages_end, batch.events_end));
         if (messages_end, events_end) != (effects.held_messages.len(), effects.events.len()) {
             self.held_batches.push_back(HeldBatch {
                 required_lsn: effects.forced_lsn,
@@ -249,22 +239,15 @@ impl Gate {
 impl Gate {
     fn comparison_key(&self) -> impl Iterator<Item = (u64, usize, usize)> + '_ {
         let held_batches = self.held_batches.iter().map(|batch| {
+            (batch.required_lsn.beyond(self.durable), batch.messages_end, batch.events_end)
+        });
+        let pending_releases = self.pending_releases.iter().map(|(required_lsn, before_lsn)| {
             (
-                batch.required_lsn.beyond(self.durable),
-                batch.messages_end,
-                batch.events_end,
+                required_lsn.beyond(self.durable),
+                usize::MAX,
+                before_lsn.beyond(self.durable) as usize,
             )
         });
-        let pending_releases = self
-            .pending_releases
-            .iter()
-            .map(|(required_lsn, before_lsn)| {
-                (
-                    required_lsn.beyond(self.durable),
-                    usize::MAX,
-                    before_lsn.beyond(self.durable) as usize,
-                )
-            });
         held_batches.chain(pending_releases)
     }
 }

@@ -37,10 +37,7 @@ impl<P: Protocol> Stepper<P> {
     /// Creates a stepper. `durable_lsn` is the LSN of the last record passed to [`Protocol::recover`].
     #[must_use]
     pub const fn new(durable_lsn: Lsn) -> Self {
-        Self {
-            effects: Effects::new(durable_lsn),
-            gate: Gate::new(durable_lsn),
-        }
+        Self { effects: Effects::new(durable_lsn), gate: Gate::new(durable_lsn) }
     }
 
     /// The highest durable LSN.
@@ -68,10 +65,7 @@ impl<P: Protocol> Stepper<P> {
     ) {
         for (position, input) in inputs.into_iter().enumerate() {
             if let Input::Durable(lsn) = &input {
-                assert!(
-                    position == 0,
-                    "Input::Durable must be the first input of a batch"
-                );
+                assert!(position == 0, "Input::Durable must be the first input of a batch");
                 self.gate.open(*lsn, &mut self.effects, outlet);
             }
             protocol.handle(now, input, &mut self.effects);
@@ -120,10 +114,7 @@ impl<P: Protocol> Stepper<P> {
 
 impl<P: Protocol> Clone for Stepper<P> {
     fn clone(&self) -> Self {
-        Self {
-            effects: self.effects.clone(),
-            gate: self.gate.clone(),
-        }
+        Self { effects: self.effects.clone(), gate: self.gate.clone() }
     }
 }
 
@@ -145,9 +136,6 @@ impl<P: Protocol> Hash for Stepper<P> {
 
 impl<P: Protocol> fmt::Debug for Stepper<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Stepper")
-            .field("effects", &self.effects)
-            .field("gate", &self.gate)
-            .finish()
+        f.debug_struct("Stepper").field("effects", &self.effects).field("gate", &self.gate).finish()
     }
 }

@@ -54,10 +54,7 @@ pub(crate) struct TimerQueue<T, D = HashedMap<T, Time>> {
 
 impl<T, D: Default> Default for TimerQueue<T, D> {
     fn default() -> Self {
-        Self {
-            deadlines: D::default(),
-            heap: BinaryHeap::new(),
-        }
+        Self { deadlines: D::default(), heap: BinaryHeap::new() }
     }
 }
 
@@ -85,11 +82,7 @@ impl<T: Copy + Ord, D: Deadlines<T>> TimerQueue<T, D> {
         if self.heap.len() > 2 * self.deadlines.len() + 2 {
             return self.rebuild();
         }
-        if self
-            .heap
-            .peek()
-            .is_none_or(|Reverse((_, top_timer))| *top_timer != changed_timer)
-        {
+        if self.heap.peek().is_none_or(|Reverse((_, top_timer))| *top_timer != changed_timer) {
             return;
         }
         while let Some(&Reverse((queued_deadline, timer))) = self.heap.peek() {
@@ -134,9 +127,7 @@ pub struct Timers<T> {
 
 impl<T> Default for Timers<T> {
     fn default() -> Self {
-        Self {
-            queue: TimerQueue::default(),
-        }
+        Self { queue: TimerQueue::default() }
     }
 }
 
@@ -167,11 +158,8 @@ impl<T: Copy + Ord> Timers<T> {
 
     /// All pending timers in the order in which they expire.
     pub fn iter(&self) -> impl Iterator<Item = (Time, T)> + '_ {
-        let pending_timers = self
-            .queue
-            .deadlines
-            .entries()
-            .map(|(timer, deadline)| (deadline, timer));
+        let pending_timers =
+            self.queue.deadlines.entries().map(|(timer, deadline)| (deadline, timer));
         let mut pending_timers: Vec<_> = pending_timers.collect();
         pending_timers.sort_unstable();
         pending_timers.into_iter()

@@ -221,10 +221,7 @@ pub enum BadCertificate {
 /// A fault with its target and parameters.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
-#[expect(
-    missing_docs,
-    reason = "each is the FaultKind of the same name, and its arguments"
-)]
+#[expect(missing_docs, reason = "each is the FaultKind of the same name, and its arguments")]
 pub enum Fault {
     Drop(Rate),
     Dup(Rate),

@@ -36,30 +36,19 @@ impl FromStr for FaultSpec {
                 (when, fault_duration.transpose()?)
             }
         };
-        Ok(Self {
-            fault,
-            when,
-            lasting: fault_duration,
-        })
+        Ok(Self { fault, when, lasting: fault_duration })
     }
 }
 
 fn parse_fault(kind: FaultKind, text: &str) -> Result<Fault, FaultError> {
-    let bad_arguments = |example| FaultError::Arguments {
-        given: text.to_string(),
-        kind,
-        shape: example,
-    };
+    let bad_arguments =
+        |example| FaultError::Arguments { given: text.to_string(), kind, shape: example };
     let parse_target = |example| match text {
         "" => Err(bad_arguments(example)),
         text => text.parse::<Target>(),
     };
     let without_arguments = |fault, example| {
-        if text.is_empty() {
-            Ok(fault)
-        } else {
-            Err(bad_arguments(example))
-        }
+        if text.is_empty() { Ok(fault) } else { Err(bad_arguments(example)) }
     };
     // Accept the letter `x` for `×`, which most keyboards lack.
     let split_at_times_sign = || text.split_once('×').or_else(|| text.rsplit_once('x'));
@@ -68,19 +57,12 @@ fn parse_fault(kind: FaultKind, text: &str) -> Result<Fault, FaultError> {
         FaultKind::Dup => Fault::Dup(rate(text)?),
         FaultKind::Reorder => Fault::Reorder(rate(text)?),
         FaultKind::Delay => {
-            let (mean, jitter) = text
-                .split_once('±')
-                .or_else(|| text.split_once("+-"))
-                .unwrap_or((text, "0ms"));
-            Fault::Delay {
-                mean: duration(mean)?,
-                jitter: duration(jitter)?,
-            }
+            let (mean, jitter) =
+                text.split_once('±').or_else(|| text.split_once("+-")).unwrap_or((text, "0ms"));
+            Fault::Delay { mean: duration(mean)?, jitter: duration(jitter)? }
         }
         FaultKind::Cut => {
-            let (a, b) = text
-                .split_once('-')
-                .ok_or_else(|| bad_arguments("cut:1-2"))?;
+            let (a, b) = text.split_once('-').ok_or_else(|| bad_arguments("cut:1-2"))?;
             let (a, b): (Target, Target) = (a.parse()?, b.parse()?);
             if a == b {
                 return Err(bad_arguments("cut:1-2"));
@@ -156,13 +138,11 @@ fn parse_skew(text: &str) -> Option<Result<Fault, FaultError>> {
     let (target, drift) = text.split_at(sign_offset);
     let is_behind = drift.starts_with('-');
     let drift = drift.trim_start_matches(['+', '±', '-']);
-    Some(target.parse().and_then(|target| {
-        Ok(Fault::Skew {
-            target,
-            by: duration(drift)?,
-            behind: is_behind,
-        })
-    }))
+    Some(
+        target
+            .parse()
+            .and_then(|target| Ok(Fault::Skew { target, by: duration(drift)?, behind: is_behind })),
+    )
 }
 
 /// Parses a [duration](quantity::duration) such as `150ms`, `1.5s` or `2min`. Also accepts `2m` for
@@ -210,7 +190,5 @@ fn parse_decimal(text: &str, multiplier: u64) -> Option<u64> {
     };
     let scale = 10u64.checked_pow(u32::try_from(fraction.len()).ok()?)?;
     let fraction = u128::from(parse_digits(fraction)?) * u128::from(multiplier) / u128::from(scale);
-    parse_digits(integer)?
-        .checked_mul(multiplier)?
-        .checked_add(u64::try_from(fraction).ok()?)
+    parse_digits(integer)?.checked_mul(multiplier)?.checked_add(u64::try_from(fraction).ok()?)
 }

@@ -45,26 +45,14 @@ impl fmt::Display for Fault {
         self.kind().fmt(f)?;
         match self {
             Self::Drop(rate) | Self::Dup(rate) | Self::Reorder(rate) => write!(f, ":{rate}"),
-            Self::Delay { mean, jitter } => write!(
-                f,
-                ":{}±{}",
-                DisplayDuration(*mean),
-                DisplayDuration(*jitter)
-            ),
+            Self::Delay { mean, jitter } => {
+                write!(f, ":{}±{}", DisplayDuration(*mean), DisplayDuration(*jitter))
+            }
             Self::Cut(a, b) => write!(f, ":{a}-{b}"),
             Self::Chain | Self::Powerloss => Ok(()),
             Self::Slow(target, factor) => write!(f, ":{target}×{factor}"),
-            Self::Skew {
-                target,
-                by: drift,
-                behind,
-            } => {
-                write!(
-                    f,
-                    ":{target}{}{}",
-                    if *behind { '-' } else { '+' },
-                    DisplayDuration(*drift)
-                )
+            Self::Skew { target, by: drift, behind } => {
+                write!(f, ":{target}{}{}", if *behind { '-' } else { '+' }, DisplayDuration(*drift))
             }
             Self::Rot(target, part) => write!(
                 f,

@@ -31,10 +31,7 @@ impl<R> Spent<R> {
     /// Creates an empty queue.
     #[must_use]
     pub const fn new() -> Self {
-        Self {
-            runs: VecDeque::new(),
-            batches_since_append: 0,
-        }
+        Self { runs: VecDeque::new(), batches_since_append: 0 }
     }
 
     /// Moves the oldest `drop_count` of `runs` into this queue. `total_bytes` is the total size of `runs`.
@@ -92,10 +89,7 @@ mod tests {
     fn drop_oldest(values: core::ops::Range<u32>, count: usize) -> (Spent<u32>, VecDeque<u32>) {
         let (mut drop_queue, mut runs) = (Spent::new(), VecDeque::from_iter(values));
         let total_bytes = runs.len();
-        assert_eq!(
-            drop_queue.take(&mut runs, count, total_bytes, |_| 1),
-            total_bytes - count
-        );
+        assert_eq!(drop_queue.take(&mut runs, count, total_bytes, |_| 1), total_bytes - count);
         (drop_queue, runs)
     }
 

@@ -111,9 +111,7 @@ impl ReadBack {
                 && (run.epoch(), run.kind()) == (placeholder.epoch(), placeholder.kind())
                 && let Some(matching_entries) = run.cut(next_index..end_index)
             {
-                matching_entries
-                    .iter()
-                    .for_each(|payload| commands.push(payload));
+                matching_entries.iter().for_each(|payload| commands.push(payload));
                 next_index = matching_entries.last().next();
             }
         }
@@ -134,12 +132,7 @@ pub struct MissingEntry {
 }
 
 fn log_position_of(run: &Run) -> Place {
-    Place {
-        first: run.first(),
-        epoch: run.epoch(),
-        previous: run.previous(),
-        kind: run.kind(),
-    }
+    Place { first: run.first(), epoch: run.epoch(), previous: run.previous(), kind: run.kind() }
 }
 
 /// For drivers.
@@ -166,11 +159,7 @@ impl Eviction {
         let mut requests = self.read_requests.iter();
         let (placeholder, _) = requests.find(|(_, requester)| self.may_serve(*requester))?;
         let (records, entries) = placeholder.evicted_ranges()?;
-        Some(ReadBack {
-            records,
-            entries,
-            loaded_runs: Vec::new(),
-        })
+        Some(ReadBack { records, entries, loaded_runs: Vec::new() })
     }
 
     /// Accepts a completed read. Run a batch afterwards, even without inputs. Other batches may
@@ -181,30 +170,22 @@ impl Eviction {
     pub fn load(&mut self, read_back: &ReadBack) -> Result<(), MissingEntry> {
         let read_ranges = Some((read_back.records.clone(), read_back.entries.clone()));
         // Several followers may wait for the same placeholder. All slices end at the same entry.
-        let placeholders = self
-            .read_requests
-            .iter()
-            .map(|(placeholder, _)| placeholder);
+        let placeholders = self.read_requests.iter().map(|(placeholder, _)| placeholder);
         let placeholders =
             placeholders.filter(|placeholder| placeholder.evicted_ranges() == read_ranges);
         let Some(placeholder) = placeholders.min_by_key(|placeholder| placeholder.first()) else {
             return Ok(());
         };
-        let run = read_back
-            .assemble(placeholder)
-            .map_err(|index| MissingEntry {
-                index,
-                first: *read_back.records.start(),
-                last: *read_back.records.end(),
-            })?;
+        let run = read_back.assemble(placeholder).map_err(|index| MissingEntry {
+            index,
+            first: *read_back.records.start(),
+            last: *read_back.records.end(),
+        })?;
         self.read_requests.clear();
         if self.cache.len() == CACHED_RUNS_MAX {
             self.cache.pop_front();
         }
-        self.cache.push_back(CachedRun {
-            run,
-            is_consumed: false,
-        });
+        self.cache.push_back(CachedRun { run, is_consumed: false });
         Ok(())
     }
 }
@@ -301,8 +282,7 @@ impl Eviction {
     ) {
         if !self.cache.is_empty() {
             let has_placeholders = self.placeholder_count > 0;
-            self.cache
-                .retain(|cached_run| has_placeholders && !cached_run.is_consumed);
+            self.cache.retain(|cached_run| has_placeholders && !cached_run.is_consumed);
         }
         while payload_bytes - self.evicted_bytes
             + RUN_OVERHEAD_BYTES * (runs.len() - self.placeholder_count)
@@ -326,9 +306,8 @@ impl Eviction {
         };
         let mut start_position =
             runs.partition_point(|stored_run| stored_run.run().last() < self.next_to_evict);
-        while let Some(stored_run) = runs
-            .get(start_position)
-            .filter(|stored_run| !has_commands(stored_run.run()))
+        while let Some(stored_run) =
+            runs.get(start_position).filter(|stored_run| !has_commands(stored_run.run()))
         {
             self.next_to_evict = stored_run.run().last().next();
             start_position += 1;
@@ -378,12 +357,7 @@ impl Eviction {
         if run.kind() != EntryKind::Command || run.is_evicted() {
             return run;
         }
-        Run::placeholder(
-            log_position_of(&run),
-            run.count(),
-            run.payload_bytes(),
-            lsn..=lsn,
-        )
+        Run::placeholder(log_position_of(&run), run.count(), run.payload_bytes(), lsn..=lsn)
     }
 
     /// The entries of `run` from `from` to `to`: at most `bytes_max` of payload, but at least one
@@ -437,12 +411,9 @@ impl Eviction {
         let start_position = runs.partition_point(|stored_run| stored_run.run().last() < from);
         for run in runs.range(start_position..).map(T::run) {
             while next_to_deliver <= to.min(run.last()) {
-                let Some(entries) = self.read_for(
-                    Consumer::Application,
-                    run,
-                    (next_to_deliver, to),
-                    usize::MAX,
-                ) else {
+                let Some(entries) =
+                    self.read_for(Consumer::Application, run, (next_to_deliver, to), usize::MAX)
+                else {
                     return next_to_deliver.previous();
                 };
                 next_to_deliver = entries.last().next();

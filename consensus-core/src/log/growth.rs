@@ -63,10 +63,7 @@ mod tests {
         assert_eq!(thresholds_mb(150), [0, 40, 160, 256, 256, 300, 1_500]);
         assert_eq!(thresholds_mb(100), [0, 10, 40, 64, 100, 200, 1_000]);
         assert_eq!(thresholds_mb(0), [0; 7]);
-        assert_eq!(
-            log_bytes_before_snapshot(u64::MAX, 255, usize::MAX),
-            usize::MAX
-        );
+        assert_eq!(log_bytes_before_snapshot(u64::MAX, 255, usize::MAX), usize::MAX);
     }
 
     /// The worst case: every command adds all its bytes to the state.
@@ -76,10 +73,7 @@ mod tests {
         while command_bytes < 1 << 40 {
             command_bytes += default_log_bytes_before_rewrite(command_bytes).max(64 << 20);
             snapshot_bytes += command_bytes;
-            assert!(
-                command_bytes + snapshot_bytes < 3 * command_bytes,
-                "at {command_bytes} bytes"
-            );
+            assert!(command_bytes + snapshot_bytes < 3 * command_bytes, "at {command_bytes} bytes");
         }
     }
 }

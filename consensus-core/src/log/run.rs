@@ -95,10 +95,7 @@ impl Commands {
     #[must_use]
     #[doc(alias = "with_capacity")]
     pub fn with_room(capacity_bytes: usize) -> Self {
-        Self {
-            payloads: Vec::with_capacity(capacity_bytes),
-            end_offsets: EndOffsets::None,
-        }
+        Self { payloads: Vec::with_capacity(capacity_bytes), end_offsets: EndOffsets::None }
     }
 
     /// Creates a list with a single command.
@@ -147,11 +144,8 @@ impl Commands {
         };
         let offset_shift = self.payloads.len() as u32;
         end_offsets.push(offset_shift);
-        end_offsets.extend(
-            other_end_offsets
-                .into_iter()
-                .map(|end_offset| end_offset + offset_shift),
-        );
+        end_offsets
+            .extend(other_end_offsets.into_iter().map(|end_offset| end_offset + offset_shift));
         self.payloads.extend_from_slice(&other.payloads);
         self.assert_size_limit();
     }
@@ -159,10 +153,7 @@ impl Commands {
     #[inline]
     fn assert_size_limit(&self) {
         let bytes = self.payload_bytes();
-        assert!(
-            bytes <= Self::BYTES_MAX,
-            "a run of {bytes} bytes exceeds the bound"
-        );
+        assert!(bytes <= Self::BYTES_MAX, "a run of {bytes} bytes exceeds the bound");
     }
 
     /// The number of commands.
@@ -205,11 +196,7 @@ impl Commands {
         if self.payloads.capacity() / 4 * 3 > self.payloads.len() + 64 {
             self.payloads.shrink_to_fit();
         }
-        Run::new(
-            run_position,
-            Payloads::Owned(self.payloads),
-            self.end_offsets,
-        )
+        Run::new(run_position, Payloads::Owned(self.payloads), self.end_offsets)
     }
 }
 
@@ -247,11 +234,7 @@ enum Payloads {
     /// A slice of a received message.
     Received(Bytes),
     /// The run is a placeholder: its `count` payloads are only in the WAL, in these `records`.
-    Evicted {
-        count: u32,
-        bytes: u32,
-        records: (Lsn, Lsn),
-    },
+    Evicted { count: u32, bytes: u32, records: (Lsn, Lsn) },
 }
 
 impl Deref for Payloads {
@@ -308,11 +291,7 @@ impl Run {
     fn new(run_position: Place, payloads: Payloads, end_offsets: EndOffsets) -> Self {
         let count = end_offsets.count() as u32;
         Self {
-            shared: Arc::new(RunData {
-                position: run_position,
-                payloads,
-                end_offsets,
-            }),
+            shared: Arc::new(RunData { position: run_position, payloads, end_offsets }),
             skipped_count: 0,
             count,
         }
@@ -326,15 +305,8 @@ impl Run {
         records: RangeInclusive<Lsn>,
     ) -> Self {
         let (count, bytes, records) = (count as u32, bytes as u32, records.into_inner());
-        let payloads = Payloads::Evicted {
-            count,
-            bytes,
-            records,
-        };
-        Self {
-            count,
-            ..Self::new(run_position, payloads, EndOffsets::None)
-        }
+        let payloads = Payloads::Evicted { count, bytes, records };
+        Self { count, ..Self::new(run_position, payloads, EndOffsets::None) }
     }
 
     /// Whether this is a placeholder, whose payloads are [on disk only](super::Eviction).
@@ -416,21 +388,14 @@ impl Run {
         if position == 0 {
             return 0;
         }
-        if let Some(end_offset) = self
-            .shared
-            .end_offsets
-            .as_slice()
-            .get(position as usize - 1)
-        {
+        if let Some(end_offset) = self.shared.end_offsets.as_slice().get(position as usize - 1) {
             return *end_offset as usize;
         }
         match &self.shared.payloads {
             // A placeholder knows only its total size, and assumes entries of equal size.
-            Payloads::Evicted {
-                count: total_count,
-                bytes,
-                ..
-            } => (u64::from(*bytes) * u64::from(position) / u64::from(*total_count)) as usize,
+            Payloads::Evicted { count: total_count, bytes, .. } => {
+                (u64::from(*bytes) * u64::from(position) / u64::from(*total_count)) as usize
+            }
             payloads => payloads.len(),
         }
     }
@@ -489,19 +454,13 @@ impl Run {
             return self.clone();
         }
         // The whole run does not fit, so the last entry can be left out of the search.
-        let (skipped_count, last_position) = (
-            self.skipped_count as usize,
-            (self.skipped_count + self.count) as usize - 1,
-        );
+        let (skipped_count, last_position) =
+            (self.skipped_count as usize, (self.skipped_count + self.count) as usize - 1);
         let end_offset_max = self.payload_offset(self.skipped_count) + bytes_max;
         let count = self.shared.end_offsets.as_slice()[skipped_count..last_position]
             .partition_point(|end_offset| *end_offset as usize <= end_offset_max)
             .max(1);
-        Self {
-            shared: self.shared.clone(),
-            skipped_count: self.skipped_count,
-            count: count as u32,
-        }
+        Self { shared: self.shared.clone(), skipped_count: self.skipped_count, count: count as u32 }
     }
 }
 
@@ -520,14 +479,7 @@ impl Eq for Run {}
 
 impl Hash for Run {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (
-            self.first(),
-            self.count,
-            self.kind(),
-            self.epoch(),
-            self.previous(),
-        )
-            .hash(state);
+        (self.first(), self.count, self.kind(), self.epoch(), self.previous()).hash(state);
         self.iter().for_each(|payload| payload.hash(state));
     }
 }
@@ -544,11 +496,7 @@ fn fmt_payloads<'a>(
             continue;
         }
         let prefix = &payload[..payload.len().min(16)];
-        let ellipsis = if prefix.len() < payload.len() {
-            "…"
-        } else {
-            ""
-        };
+        let ellipsis = if prefix.len() < payload.len() { "…" } else { "" };
         write!(f, " \"{}{ellipsis}\"", prefix.escape_ascii())?;
     }
     if omitted_count > 0 {
@@ -631,10 +579,7 @@ impl Field for Run {
                 1 => EntryKind::Noop,
                 2 => EntryKind::Membership,
                 kind => {
-                    return Err(wire::DecodeError::UnknownKind {
-                        kind,
-                        what: "entry",
-                    });
+                    return Err(wire::DecodeError::UnknownKind { kind, what: "entry" });
                 }
             },
         };
@@ -652,9 +597,8 @@ impl Field for Run {
             if entry_index > 0 {
                 end_offsets.push(end_offset as u32);
             }
-            end_offset = end_offset
-                .checked_add(input.varint("entry length")?)
-                .ok_or(range_error.clone())?;
+            end_offset =
+                end_offset.checked_add(input.varint("entry length")?).ok_or(range_error.clone())?;
             if end_offset > input.remaining() as u64 || end_offset > Commands::BYTES_MAX as u64 {
                 return Err(range_error);
             }
@@ -665,10 +609,6 @@ impl Field for Run {
         } else {
             Payloads::Owned(received_bytes.to_vec())
         };
-        Ok(Self::new(
-            run_position,
-            payloads,
-            EndOffsets::AllButLast(end_offsets),
-        ))
+        Ok(Self::new(run_position, payloads, EndOffsets::AllButLast(end_offsets)))
     }
 }

@@ -85,10 +85,8 @@ impl Tail {
 
     /// Drops all entries and continues after the entry at `base`. Keeps the memory limit.
     pub fn reset(&mut self, base: Index, epoch: Epoch) {
-        *self = Self {
-            eviction: Eviction::new(self.eviction.bytes_max()),
-            ..Self::after(base, epoch)
-        };
+        *self =
+            Self { eviction: Eviction::new(self.eviction.bytes_max()), ..Self::after(base, epoch) };
     }
 
     /// The index of the last compacted entry, which a snapshot covers, or zero.
@@ -138,8 +136,7 @@ impl Tail {
         if index == self.base {
             return Some(self.base_epoch);
         }
-        self.run_position(index)
-            .map(|position| self.runs[position].epoch())
+        self.run_position(index).map(|position| self.runs[position].epoch())
     }
 
     /// The position of the next run that is appended in `epoch`.
@@ -147,12 +144,7 @@ impl Tail {
     #[must_use]
     #[doc(alias = "next_position")]
     pub fn next_place(&self, epoch: Epoch) -> Place {
-        Place {
-            first: self.last.next(),
-            epoch,
-            previous: self.last_epoch,
-            ..Place::default()
-        }
+        Place { first: self.last.next(), epoch, previous: self.last_epoch, ..Place::default() }
     }
 
     /// The position of the run that contains `index`. Readers usually want recent entries, so this
@@ -204,11 +196,7 @@ impl Tail {
     /// Like [`append`](Self::append).
     #[inline]
     pub fn append_written(&mut self, run: Run, lsn: Lsn) {
-        assert!(
-            run.first() == self.last.next(),
-            "log contiguity: {run:?} after {}",
-            self.last
-        );
+        assert!(run.first() == self.last.next(), "log contiguity: {run:?} after {}", self.last);
         self.last = run.last();
         self.last_epoch = run.epoch();
         self.bytes += run.payload_bytes();
@@ -233,10 +221,7 @@ impl Tail {
         {
             self.bytes -= last_run.payload_bytes();
             self.eviction.removed(last_run);
-            let (prefix, lsn) = (
-                last_run.cut(last_run.first()..last_kept.next()),
-                last_run.lsn,
-            );
+            let (prefix, lsn) = (last_run.cut(last_run.first()..last_kept.next()), last_run.lsn);
             self.runs.pop_back();
             if let Some(run) = prefix {
                 self.bytes += run.payload_bytes();
@@ -258,19 +243,12 @@ impl Tail {
             return;
         }
         let epoch = self.epoch(through_index);
-        assert!(
-            epoch.is_some(),
-            "compaction to {through_index} goes beyond {}",
-            self.last
-        );
+        assert!(epoch.is_some(), "compaction to {through_index} goes beyond {}", self.last);
         let covered_count = self.runs.partition_point(|run| run.last() <= through_index);
-        self.eviction
-            .remove_all(self.runs.range(..covered_count).map(StoredRun::run));
+        self.eviction.remove_all(self.runs.range(..covered_count).map(StoredRun::run));
         self.bytes = self
             .runs_to_free
-            .take(&mut self.runs, covered_count, self.bytes, |run| {
-                run.payload_bytes()
-            });
+            .take(&mut self.runs, covered_count, self.bytes, |run| run.payload_bytes());
         if let Some(front_run) = self.runs.front_mut()
             && let Some(remaining_run) =
                 front_run.cut(through_index.next()..front_run.last().next())
@@ -299,12 +277,7 @@ impl Tail {
     /// Enforces the memory limit: see [`Eviction::enforce`]. Call once per batch.
     #[inline]
     pub fn evict(&mut self, last_evictable_index: Index, durable_lsn: Lsn) {
-        self.eviction.enforce(
-            &mut self.runs,
-            self.bytes,
-            last_evictable_index,
-            durable_lsn,
-        );
+        self.eviction.enforce(&mut self.runs, self.bytes, last_evictable_index, durable_lsn);
     }
 
     /// Passes the entries `from..=to` to `deliver`, up to the first that must be read back. Returns
@@ -370,9 +343,7 @@ impl Tail {
         }
         let start_position = self.run_position(from)?;
         let first_run = Some(&self.runs[start_position]).filter(|run| !run.is_evicted())?;
-        let first_run = first_run
-            .cut(from..first_run.last().next())?
-            .beginning(bytes_max);
+        let first_run = first_run.cut(from..first_run.last().next())?.beginning(bytes_max);
         Some(self.merge(first_run, start_position + 1, bytes_max))
     }
 
@@ -405,13 +376,8 @@ impl Tail {
             .map(|run| run.payload_bytes());
         let mut merged_commands =
             Commands::with_room(first_run.payload_bytes() + following_run_sizes.sum::<usize>());
-        first_run
-            .iter()
-            .for_each(|payload| merged_commands.push(payload));
-        for run in self
-            .runs
-            .range(next_position..next_position + following_run_count)
-        {
+        first_run.iter().for_each(|payload| merged_commands.push(payload));
+        for run in self.runs.range(next_position..next_position + following_run_count) {
             run.iter().for_each(|payload| merged_commands.push(payload));
         }
         merged_commands.place(Place {
@@ -480,9 +446,7 @@ mod tests {
 
     fn next_run(tail: &Tail, term: u64, commands: &[&str]) -> Run {
         let mut batch = Commands::default();
-        commands
-            .iter()
-            .for_each(|command| batch.push(command.as_bytes()));
+        commands.iter().for_each(|command| batch.push(command.as_bytes()));
         batch.place(tail.next_place(Epoch::of_term(term)))
     }
 
@@ -519,16 +483,12 @@ mod tests {
                 tail.each(Index(compact_through + 1), Index(last_kept), |run| {
                     payloads.extend(run.iter().map(|payload| payload.to_vec()));
                 });
-                let expected_payloads: Vec<_> = (compact_through + 1..=last_kept)
-                    .map(|i| i.to_string().into_bytes())
-                    .collect();
+                let expected_payloads: Vec<_> =
+                    (compact_through + 1..=last_kept).map(|i| i.to_string().into_bytes()).collect();
                 assert_eq!(payloads, expected_payloads);
                 let term_at = |i: u64| [0, 1, 1, 1, 2, 3, 3][i as usize];
                 for index in compact_through..=last_kept {
-                    assert_eq!(
-                        tail.epoch(Index(index)),
-                        Some(Epoch::of_term(term_at(index)))
-                    );
+                    assert_eq!(tail.epoch(Index(index)), Some(Epoch::of_term(term_at(index))));
                 }
                 assert_eq!(tail.last_epoch(), Epoch::of_term(term_at(last_kept)));
                 assert_eq!(tail.bytes() as u64, last_kept - compact_through);

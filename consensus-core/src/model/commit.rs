@@ -10,11 +10,7 @@ use bytes::Bytes;
 
 /// The modelled transaction, which is the first that node 1 begins.
 #[doc(alias = "TRANSACTION")]
-pub const T: Transaction = Transaction {
-    coordinator: NodeId(1),
-    boot: Boot(1),
-    sequence: 1,
-};
+pub const T: Transaction = Transaction { coordinator: NodeId(1), boot: Boot(1), sequence: 1 };
 
 /// Node 1 begins a transaction over `nodes`.
 #[must_use]
@@ -75,10 +71,7 @@ pub fn world<A: Checkable<Request = Request, Event = Event>>(
         world = world.ask(*node, request.clone());
     }
     let is_outcome_event = |event: &Event| {
-        matches!(
-            event,
-            Event::Commit { .. } | Event::Abort { .. } | Event::Ended { .. }
-        )
+        matches!(event, Event::Commit { .. } | Event::Abort { .. } | Event::Ended { .. })
     };
     Ok(world
         .remember(is_outcome_event)

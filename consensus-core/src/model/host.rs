@@ -25,13 +25,9 @@ impl<A: Checkable> Clone for Transition<A> {
     fn clone(&self) -> Self {
         match self {
             Self::Action(action) => Self::Action(action.clone()),
-            Self::ReportUnreachable {
-                to,
-                unreachable_node,
-            } => Self::ReportUnreachable {
-                to: *to,
-                unreachable_node: *unreachable_node,
-            },
+            Self::ReportUnreachable { to, unreachable_node } => {
+                Self::ReportUnreachable { to: *to, unreachable_node: *unreachable_node }
+            }
         }
     }
 }
@@ -41,14 +37,8 @@ impl<A: Checkable> PartialEq for Transition<A> {
         match (self, other) {
             (Self::Action(a), Self::Action(b)) => a == b,
             (
-                Self::ReportUnreachable {
-                    to: receiver,
-                    unreachable_node: peer,
-                },
-                Self::ReportUnreachable {
-                    to: other_receiver,
-                    unreachable_node: other_peer,
-                },
+                Self::ReportUnreachable { to: receiver, unreachable_node: peer },
+                Self::ReportUnreachable { to: other_receiver, unreachable_node: other_peer },
             ) => receiver == other_receiver && peer == other_peer,
             _ => false,
         }
@@ -59,10 +49,7 @@ impl<A: Checkable> fmt::Display for Transition<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Action(action) => fmt::Display::fmt(action, f),
-            Self::ReportUnreachable {
-                to,
-                unreachable_node,
-            } => {
+            Self::ReportUnreachable { to, unreachable_node } => {
                 write!(f, "{to}  is told that {unreachable_node} is unreachable")
             }
         }
@@ -120,10 +107,7 @@ impl<A: Checkable> World<A> {
         name: &'static str,
         has_recovered: fn(&State<A>, NodeId) -> bool,
     ) -> Self {
-        self.recovery_property = Some(RecoveryProperty {
-            name,
-            has_recovered,
-        });
+        self.recovery_property = Some(RecoveryProperty { name, has_recovered });
         self
     }
 
@@ -139,10 +123,7 @@ impl<A: Checkable> World<A> {
                 .flat_map(|to| node_ids().map(move |unreachable_node| (to, unreachable_node)));
             let node_pairs = node_pairs.filter(|(to, unreachable_node)| to != unreachable_node);
             transitions.extend(node_pairs.map(|(to, unreachable_node)| {
-                Transition::ReportUnreachable {
-                    to,
-                    unreachable_node,
-                }
+                Transition::ReportUnreachable { to, unreachable_node }
             }));
         }
     }
@@ -154,10 +135,7 @@ impl<A: Checkable> World<A> {
     ) -> Option<State<A>> {
         match transition {
             Transition::Action(action) => self.step(previous_state, action),
-            Transition::ReportUnreachable {
-                to,
-                unreachable_node,
-            } => {
+            Transition::ReportUnreachable { to, unreachable_node } => {
                 let mut state = previous_state.clone();
                 state.violation = catch_panic(|| {
                     self.step_node_by_id(&mut state, *to, Cause::Unreachable(*unreachable_node));
@@ -214,11 +192,7 @@ impl<A: Checkable> World<A> {
 
     /// Checks the property of [`Self::after_loss`].
     pub(super) fn check_after_loss(&self, state: &State<A>) -> Result<(), Violation> {
-        let Some(RecoveryProperty {
-            name,
-            has_recovered,
-        }) = &self.recovery_property
-        else {
+        let Some(RecoveryProperty { name, has_recovered }) = &self.recovery_property else {
             return Ok(());
         };
         let leaders = state.nodes().filter_map(|(node, node_state)| {
@@ -254,12 +228,10 @@ impl<A: Checkable> World<A> {
     ) -> Option<State<A>> {
         let mut state = state.clone();
         let node_indexes = 0..state.node_ids.len();
-        let survivors: Vec<usize> = node_indexes
-            .filter(|node_index| state.node_ids[*node_index] != lost_node)
-            .collect();
-        state.down_mask = survivors.iter().fold(u32::MAX, |down_mask, node_index| {
-            down_mask & !(1 << node_index)
-        });
+        let survivors: Vec<usize> =
+            node_indexes.filter(|node_index| state.node_ids[*node_index] != lost_node).collect();
+        state.down_mask =
+            survivors.iter().fold(u32::MAX, |down_mask, node_index| down_mask & !(1 << node_index));
         state.network.retain(|envelope| envelope.to != lost_node);
         for _ in 0..2 {
             for node_index in &survivors {
@@ -267,9 +239,8 @@ impl<A: Checkable> World<A> {
             }
             self.sync_and_deliver_all(&mut state, &survivors);
         }
-        let is_recovered = self.fire_timers_until(&mut state, &survivors, &|state| {
-            has_recovered(state, lost_node)
-        });
+        let is_recovered = self
+            .fire_timers_until(&mut state, &survivors, &|state| has_recovered(state, lost_node));
         (!is_recovered).then_some(state)
     }
 
@@ -361,8 +332,5 @@ impl<A: Checkable> Model for WorldWithReports<A> {
 
 /// The steps of a counterexample as text.
 pub(super) fn describe_steps<A: Checkable>(transitions: &[Transition<A>]) -> Vec<String> {
-    transitions
-        .iter()
-        .map(|transition| format!("{transition}"))
-        .collect()
+    transitions.iter().map(|transition| format!("{transition}")).collect()
 }

@@ -89,8 +89,7 @@ struct StepOutlet<A: Checkable> {
 impl<A: Checkable> Outlet<A::Message, A::Event> for StepOutlet<A> {
     fn message(&mut self, to: NodeId, message: A::Message) {
         let from = self.from;
-        self.messages
-            .push(with_fingerprint(Envelope { from, to, message }));
+        self.messages.push(with_fingerprint(Envelope { from, to, message }));
     }
 
     fn event(&mut self, event: A::Event) {
@@ -141,10 +140,9 @@ impl<A: Checkable> World<A> {
         let last_lsn = |node: &Node<A>| Lsn(node.durable_records.len() as u64);
         let input = match *cause {
             Cause::Start => Some(Input::Start),
-            Cause::Receive(ref envelope) => Some(Input::Receive {
-                from: envelope.from,
-                message: envelope.message.clone(),
-            }),
+            Cause::Receive(ref envelope) => {
+                Some(Input::Receive { from: envelope.from, message: envelope.message.clone() })
+            }
             Cause::Request(ref request) => Some(Input::Request(request.clone())),
             Cause::FireTimer(timer) => node.timers.remove(&timer).then_some(Input::Timer(timer)),
             Cause::Sync => {
@@ -190,11 +188,7 @@ impl<A: Checkable> World<A> {
             }
         }
         node.update_fingerprint();
-        Ok(Step {
-            node: Arc::new(node),
-            messages: outlet.messages,
-            events: outlet.events,
-        })
+        Ok(Step { node: Arc::new(node), messages: outlet.messages, events: outlet.events })
     }
 
     /// Recovers the node at `node_index` from these records, without starting it.

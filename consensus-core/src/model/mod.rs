@@ -233,10 +233,7 @@ impl<A: Checkable> World<A> {
     #[must_use]
     pub fn sometimes(mut self, name: &'static str, predicate: fn(&State<A>) -> bool) -> Self {
         self.reachability_properties.push((name, predicate));
-        assert!(
-            self.reachability_properties.len() <= 8,
-            "at most 8 are tracked"
-        );
+        assert!(self.reachability_properties.len() <= 8, "at most 8 are tracked");
         self
     }
 
@@ -246,11 +243,8 @@ impl<A: Checkable> World<A> {
     /// Only if the checker's own thread fails. A panic in the protocol is reported as a violation.
     #[must_use]
     pub fn explore(self) -> Exploration {
-        let reachability_names: Vec<_> = self
-            .reachability_properties
-            .iter()
-            .map(|(name, _)| *name)
-            .collect();
+        let reachability_names: Vec<_> =
+            self.reachability_properties.iter().map(|(name, _)| *name).collect();
         let transitions_max = self.bounds.transitions;
         let checker = host::WorldWithReports(self)
             .checker()
@@ -284,9 +278,7 @@ impl<A: Checkable> World<A> {
         }
         let mut invariants = A::Invariants::new(&self.nodes[0].1);
         for (node, node_state) in state.nodes() {
-            node_state
-                .records()
-                .try_for_each(|record| invariants.durable(node, record))?;
+            node_state.records().try_for_each(|record| invariants.durable(node, record))?;
         }
         for envelope in state.network() {
             invariants.sent(envelope.from, &envelope.message)?;
@@ -297,16 +289,9 @@ impl<A: Checkable> World<A> {
         for (node, node_state) in state.nodes() {
             invariants.stepped(node, node_state.protocol())?;
         }
-        match self
-            .safety_properties
-            .iter()
-            .find(|(_, predicate)| !predicate(state))
-        {
+        match self.safety_properties.iter().find(|(_, predicate)| !predicate(state)) {
             None => self.check_after_loss(state),
-            Some((property, _)) => Err(Violation {
-                property,
-                detail: format!("{state:?}"),
-            }),
+            Some((property, _)) => Err(Violation { property, detail: format!("{state:?}") }),
         }
     }
 }
@@ -457,10 +442,8 @@ impl Counterexample {
     fn new<A: Checkable>(world: &World<A>, transitions: Vec<host::Transition<A>>) -> Self {
         let (transitions, violation) = world.shrink(transitions);
         Self {
-            violation: violation.unwrap_or(Violation {
-                property: SAFETY_PROPERTY,
-                detail: String::new(),
-            }),
+            violation: violation
+                .unwrap_or(Violation { property: SAFETY_PROPERTY, detail: String::new() }),
             steps: host::describe_steps(&transitions),
         }
     }

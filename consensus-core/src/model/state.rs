@@ -48,17 +48,11 @@ impl<T: Hash + Eq> Multiset<T> {
 
     /// Adds a value. With `skip_if_present`, does nothing if it is already present.
     pub(super) fn add(&mut self, entry: &Fingerprinted<T>, skip_if_present: bool) {
-        let start = self
-            .0
-            .partition_point(|(fingerprint, _)| *fingerprint < entry.0);
-        let mut same_fingerprint = self.0[start..]
-            .iter()
-            .take_while(|other| other.0 == entry.0);
+        let start = self.0.partition_point(|(fingerprint, _)| *fingerprint < entry.0);
+        let mut same_fingerprint = self.0[start..].iter().take_while(|other| other.0 == entry.0);
         match same_fingerprint.position(|other| other.1 == entry.1) {
             Some(_) if skip_if_present => {}
-            Some(position) => self
-                .0
-                .insert(start + position, self.0[start + position].clone()),
+            Some(position) => self.0.insert(start + position, self.0[start + position].clone()),
             None => self.0.insert(start, entry.clone()),
         }
     }
@@ -85,9 +79,7 @@ impl<T: Hash + Eq> Multiset<T> {
 
     /// All distinct values.
     pub(super) fn distinct(&self) -> impl Iterator<Item = &Arc<T>> + '_ {
-        self.0
-            .chunk_by(|a, b| a == b)
-            .map(|duplicates| &duplicates[0].1)
+        self.0.chunk_by(|a, b| a == b).map(|duplicates| &duplicates[0].1)
     }
 }
 
@@ -100,9 +92,7 @@ impl<T: Eq> PartialEq for Multiset<T> {
 impl<T> Hash for Multiset<T> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.0.len().hash(state);
-        self.0
-            .iter()
-            .for_each(|(fingerprint, _)| fingerprint.hash(state));
+        self.0.iter().for_each(|(fingerprint, _)| fingerprint.hash(state));
     }
 }
 
@@ -148,11 +138,7 @@ impl<A: Checkable> Node<A> {
             self.boot,
             &self.protocol,
             (&self.stepper, &self.timers),
-            (
-                &self.durable_records,
-                &self.unsynced_records,
-                self.released_before,
-            ),
+            (&self.durable_records, &self.unsynced_records, self.released_before),
         )
     }
 }
@@ -272,18 +258,8 @@ impl<A: Checkable> Hash for State<A> {
         self.nodes.iter().for_each(|node| node.hash(state));
         self.network.hash(state);
         self.events.hash(state);
-        (
-            self.requests_made_mask,
-            self.down_mask,
-            self.crash_count,
-            self.timers_fired,
-        )
-            .hash(state);
-        (
-            self.duplicate_delivery_count,
-            self.reclaim_count,
-            self.unreachable_report_count,
-        )
+        (self.requests_made_mask, self.down_mask, self.crash_count, self.timers_fired).hash(state);
+        (self.duplicate_delivery_count, self.reclaim_count, self.unreachable_report_count)
             .hash(state);
         self.violation.is_some().hash(state);
     }
@@ -302,7 +278,6 @@ impl<A: Checkable> fmt::Debug for State<A> {
         for envelope in self.network() {
             writeln!(f, "{envelope:?}")?;
         }
-        self.told()
-            .try_for_each(|event| writeln!(f, "told {event:?}"))
+        self.told().try_for_each(|event| writeln!(f, "told {event:?}"))
     }
 }

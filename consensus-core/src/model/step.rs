@@ -52,15 +52,9 @@ impl<A: Checkable> Clone for Action<A> {
             Self::Repeat(envelope) => Self::Repeat(envelope.clone()),
             Self::Ask(node, request) => Self::Ask(*node, request.clone()),
             Self::Sync(node) => Self::Sync(*node),
-            Self::Crash {
-                node,
-                kept: kept_count,
-                of: unsynced_count,
-            } => Self::Crash {
-                node: *node,
-                kept: *kept_count,
-                of: *unsynced_count,
-            },
+            Self::Crash { node, kept: kept_count, of: unsynced_count } => {
+                Self::Crash { node: *node, kept: *kept_count, of: *unsynced_count }
+            }
             Self::Start(node) => Self::Start(*node),
             Self::Fire(node, timer) => Self::Fire(*node, *timer),
             Self::Reclaim(node) => Self::Reclaim(*node),
@@ -79,16 +73,8 @@ impl<A: Checkable> PartialEq for Action<A> {
             | (Self::Reclaim(a), Self::Reclaim(b))
             | (Self::Start(a), Self::Start(b)) => a == b,
             (
-                Self::Crash {
-                    node,
-                    kept: kept_count,
-                    ..
-                },
-                Self::Crash {
-                    node: other_node,
-                    kept: other_kept_count,
-                    ..
-                },
+                Self::Crash { node, kept: kept_count, .. },
+                Self::Crash { node: other_node, kept: other_kept_count, .. },
             ) => node == other_node && kept_count == other_kept_count,
             (Self::Fire(node, timer), Self::Fire(other_node, other_timer)) => {
                 node == other_node && timer == other_timer
@@ -101,11 +87,9 @@ impl<A: Checkable> PartialEq for Action<A> {
 impl<A: Checkable> fmt::Display for Action<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Deliver(envelope) => write!(
-                f,
-                "{} -> {}  {:?}",
-                envelope.from, envelope.to, envelope.message
-            ),
+            Self::Deliver(envelope) => {
+                write!(f, "{} -> {}  {:?}", envelope.from, envelope.to, envelope.message)
+            }
             Self::Repeat(envelope) => write!(
                 f,
                 "{} -> {}  {:?}, not for the last time",
@@ -113,11 +97,7 @@ impl<A: Checkable> fmt::Display for Action<A> {
             ),
             Self::Ask(node, request) => write!(f, "{node}  asked for {request:?}"),
             Self::Sync(node) => write!(f, "{node}  syncs"),
-            Self::Crash {
-                node,
-                kept: kept_count,
-                of: unsynced_count,
-            } => {
+            Self::Crash { node, kept: kept_count, of: unsynced_count } => {
                 write!(
                     f,
                     "{node}  crashes, {kept_count} of {unsynced_count} unsynced records survive"
@@ -163,9 +143,8 @@ impl<A: Checkable> World<A> {
                 state.nodes.push(Arc::new(node));
                 self.step_node(&mut state, node_index, Cause::Start);
             }
-            self.start_condition.map_or(Ok(()), |condition| {
-                self.run_to_start_condition(&mut state, condition)
-            })
+            self.start_condition
+                .map_or(Ok(()), |condition| self.run_to_start_condition(&mut state, condition))
         })
         .err();
         state
@@ -197,11 +176,8 @@ impl<A: Checkable> World<A> {
             }
             if state.crash_count < self.bounds.crashes {
                 let unsynced_count = node.unsynced_records.len();
-                let crash_action = |kept_count| Action::Crash {
-                    node: id,
-                    kept: kept_count,
-                    of: unsynced_count,
-                };
+                let crash_action =
+                    |kept_count| Action::Crash { node: id, kept: kept_count, of: unsynced_count };
                 actions.extend((0..=unsynced_count).map(crash_action));
             }
             if state.reclaim_count < self.bounds.reclaims && !node.durable_records.is_empty() {
@@ -214,8 +190,7 @@ impl<A: Checkable> World<A> {
     }
 
     fn is_down(&self, state: &State<A>, node: NodeId) -> bool {
-        self.node_index(node)
-            .is_some_and(|node_index| state.down_mask & 1 << node_index > 0)
+        self.node_index(node).is_some_and(|node_index| state.down_mask & 1 << node_index > 0)
     }
 
     /// Whether every running node has synced its records.
@@ -255,11 +230,7 @@ impl<A: Checkable> World<A> {
                 self.step_node_by_id(state, *node, Cause::Request(request.clone()));
             }
             Action::Sync(node) => self.step_node_by_id(state, *node, Cause::Sync),
-            Action::Crash {
-                node,
-                kept: kept_count,
-                ..
-            } => {
+            Action::Crash { node, kept: kept_count, .. } => {
                 state.crash_count += 1;
                 if let Some(node_index) = self.node_index(*node) {
                     self.crash(state, node_index, *kept_count)?;
@@ -330,11 +301,8 @@ impl<A: Checkable> World<A> {
         node_index: usize,
         kept_count: usize,
     ) -> Result<(), Violation> {
-        let crash_step = self.cached_step(
-            node_index,
-            &state.nodes[node_index],
-            Cause::Crash(kept_count),
-        )?;
+        let crash_step =
+            self.cached_step(node_index, &state.nodes[node_index], Cause::Crash(kept_count))?;
         state.nodes[node_index] = Arc::clone(&crash_step.node);
         if self.is_synchronous {
             state.down_mask |= 1 << node_index;
@@ -355,9 +323,6 @@ pub(super) fn catch_panic(f: impl FnOnce() -> Result<(), Violation>) -> Result<(
             .downcast_ref::<String>()
             .cloned()
             .or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string));
-        Err(Violation {
-            property: "no assertion fails",
-            detail: panic_message.unwrap_or_default(),
-        })
+        Err(Violation { property: "no assertion fails", detail: panic_message.unwrap_or_default() })
     })
 }

@@ -125,20 +125,17 @@ impl<F: FileFaults> LogFile for FaultyFile<F> {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
-        self.faults
-            .before_operation(FileOperation::Write, &self.path)?;
+        self.faults.before_operation(FileOperation::Write, &self.path)?;
         self.faults.write(&*self.file, bytes, offset)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.faults
-            .before_operation(FileOperation::Sync, &self.path)?;
+        self.faults.before_operation(FileOperation::Sync, &self.path)?;
         self.file.sync()
     }
 
     fn allocate(&self, length: u64) -> io::Result<()> {
-        self.faults
-            .before_operation(FileOperation::Allocate, &self.path)?;
+        self.faults.before_operation(FileOperation::Allocate, &self.path)?;
         self.file.allocate(length)
     }
 

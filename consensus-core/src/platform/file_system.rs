@@ -204,10 +204,7 @@ pub struct RealFileSystem;
 impl FileSystem for RealFileSystem {
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
         // An existing directory keeps its mode.
-        fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(dir)
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -280,8 +277,7 @@ impl FileSystem for RealFileSystem {
 
     fn unlink(&self, path: &Path) -> io::Result<Option<Box<dyn LogFile>>> {
         let has_link_count = |file: &File, link_count| {
-            file.metadata()
-                .is_ok_and(|metadata| metadata.nlink() == link_count)
+            file.metadata().is_ok_and(|metadata| metadata.nlink() == link_count)
         };
         let open_file = OpenOptions::new().write(true).open(path).ok();
         // Checked before and after, because not every file system counts links.
@@ -300,12 +296,8 @@ impl FileSystem for RealFileSystem {
     }
 
     fn lock(&self, file: &Path) -> io::Result<Option<Box<dyn Send>>> {
-        let file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(0o600)
-            .open(file)?;
+        let file =
+            OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(file)?;
         try_lock(file)
     }
 
@@ -383,10 +375,7 @@ fn read_sparse(
             seek(SeekFrom::Start(0))?;
             return Ok(None);
         }
-        file.read_exact_at(
-            &mut bytes[data_start as usize..hole_start as usize],
-            data_start,
-        )?;
+        file.read_exact_at(&mut bytes[data_start as usize..hole_start as usize], data_start)?;
         if hole_start > data_start {
             data_end = hole_start as usize;
         }
@@ -495,10 +484,7 @@ pub(crate) fn len_without_trailing_zeros(bytes: &[u8]) -> usize {
 
 /// Whether `error` means that the disk is currently full.
 pub(crate) fn is_disk_full(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
-    )
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 #[cfg(all(test, target_os = "linux"))]
@@ -524,15 +510,11 @@ mod tests {
         file.sync_all()?;
         rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?;
         let hole_offset = rustix::fs::seek(&file, SeekFrom::Hole(0))?;
-        let contents = read_sparse(&file, PREALLOCATED_BYTES, |position| {
-            rustix::fs::seek(&file, position)
-        })?;
+        let contents =
+            read_sparse(&file, PREALLOCATED_BYTES, |position| rustix::fs::seek(&file, position))?;
         let (bytes, written_len) = contents.expect("the system knows its holes");
         assert_eq!(
-            (
-                written_len as u64,
-                len_without_trailing_zeros(&bytes[..written_len])
-            ),
+            (written_len as u64, len_without_trailing_zeros(&bytes[..written_len])),
             (hole_offset, 5 + (1 << 20))
         );
         Ok(())
@@ -548,14 +530,8 @@ mod tests {
         RealFile(file.try_clone()?).allocate(PREALLOCATED_BYTES as u64)?;
         let hole_offset = || rustix::fs::seek(&file, SeekFrom::Hole(0));
         let hole_offset_before = hole_offset()?;
-        read_sparse(&file, PREALLOCATED_BYTES, |position| {
-            rustix::fs::seek(&file, position)
-        })?;
-        assert!(
-            hole_offset()? <= hole_offset_before + HOLE_PROBE_BYTES,
-            "{}",
-            hole_offset()?
-        );
+        read_sparse(&file, PREALLOCATED_BYTES, |position| rustix::fs::seek(&file, position))?;
+        assert!(hole_offset()? <= hole_offset_before + HOLE_PROBE_BYTES, "{}", hole_offset()?);
         Ok(())
     }
 

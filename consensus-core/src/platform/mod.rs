@@ -80,9 +80,8 @@ pub fn enter<T>(process: Arc<dyn Simulated>, job: impl FnOnce() -> T) -> T {
 #[doc(alias = "simulated_process")]
 pub fn simulated() -> Option<Arc<dyn Simulated>> {
     #[cfg(feature = "simulated-platform")]
-    let current_process = CURRENT_PROCESS
-        .try_with(|current_process| current_process.borrow().clone())
-        .ok()?;
+    let current_process =
+        CURRENT_PROCESS.try_with(|current_process| current_process.borrow().clone()).ok()?;
     #[cfg(not(feature = "simulated-platform"))]
     let current_process = None;
     current_process

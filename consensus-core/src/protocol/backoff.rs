@@ -29,11 +29,7 @@ impl Backoff {
     #[must_use]
     pub const fn new(min_rounds: u8) -> Self {
         let min_rounds = if min_rounds == 0 { 1 } else { min_rounds };
-        Self {
-            min_rounds,
-            wait_rounds: min_rounds,
-            remaining_rounds: min_rounds,
-        }
+        Self { min_rounds, wait_rounds: min_rounds, remaining_rounds: min_rounds }
     }
 
     /// Records a response in this round. The wait shrinks by only one round, because the next
@@ -51,10 +47,8 @@ impl Backoff {
         if self.remaining_rounds > 0 {
             return false;
         }
-        self.wait_rounds = self
-            .wait_rounds
-            .saturating_mul(2)
-            .min(WAIT_ROUNDS_MAX.max(self.min_rounds));
+        self.wait_rounds =
+            self.wait_rounds.saturating_mul(2).min(WAIT_ROUNDS_MAX.max(self.min_rounds));
         self.remaining_rounds = self.wait_rounds;
         true
     }

@@ -37,11 +37,5 @@ pub fn conflicting_setting<'a>(
 
 /// The settings that cannot change once a node has written records. Drivers store the algorithm
 /// themselves, and the number of shards is in every record.
-pub const PERMANENT_SETTINGS: [&str; 6] = [
-    "phase1",
-    "phase2",
-    "alpha",
-    "replicas",
-    "log_algorithm",
-    "commit_algorithm",
-];
+pub const PERMANENT_SETTINGS: [&str; 6] =
+    ["phase1", "phase2", "alpha", "replicas", "log_algorithm", "commit_algorithm"];

@@ -19,11 +19,7 @@ pub struct Dependency {
 impl Dependency {
     /// A dependency on `required_count` of `nodes`. `name` completes the message "cannot reach …".
     pub fn new(name: &str, nodes: impl IntoIterator<Item = NodeId>, required_count: usize) -> Self {
-        Self {
-            name: name.into(),
-            nodes: nodes.into_iter().collect(),
-            required_count,
-        }
+        Self { name: name.into(), nodes: nodes.into_iter().collect(), required_count }
     }
 
     /// A dependency on a majority of `nodes`.
@@ -57,11 +53,7 @@ impl Dependency {
         if self.nodes.len() - unreachable_nodes.len() >= self.required_count {
             return Ok(());
         }
-        let plural_suffix = if unreachable_nodes.len() == 1 {
-            ""
-        } else {
-            "s"
-        };
+        let plural_suffix = if unreachable_nodes.len() == 1 { "" } else { "s" };
         let (name, unreachable_nodes) = (&self.name, unreachable_nodes.join(", "));
         Err(format!(
             "cannot reach {name}: no connection to node{plural_suffix} {unreachable_nodes}"

@@ -193,11 +193,7 @@ impl<P: Protocol> Effects<P> {
     /// record is not yet durable, and the records in order.
     #[inline]
     pub fn take_records(&mut self) -> (Lsn, bool, alloc::vec::Drain<'_, P::Record>) {
-        (
-            self.last_lsn,
-            self.forced_lsn > self.durable_lsn,
-            self.records.drain(..),
-        )
+        (self.last_lsn, self.forced_lsn > self.durable_lsn, self.records.drain(..))
     }
 
     /// Whether this batch appended any record.
@@ -269,9 +265,7 @@ impl<P: Protocol> PartialEq for Effects<P> {
             && self.early_event_count == other.early_event_count
             && self.timers == other.timers
             && self.release_before.map(|lsn| lsn.beyond(self.durable_lsn))
-                == other
-                    .release_before
-                    .map(|lsn| lsn.beyond(other.durable_lsn))
+                == other.release_before.map(|lsn| lsn.beyond(other.durable_lsn))
     }
 }
 

@@ -121,10 +121,9 @@ impl<P: Protocol> Clone for Input<P> {
     fn clone(&self) -> Self {
         match self {
             Self::Start => Self::Start,
-            Self::Receive { from, message } => Self::Receive {
-                from: *from,
-                message: message.clone(),
-            },
+            Self::Receive { from, message } => {
+                Self::Receive { from: *from, message: message.clone() }
+            }
             Self::Request(request) => Self::Request(request.clone()),
             Self::Timer(timer) => Self::Timer(*timer),
             Self::Durable(lsn) => Self::Durable(*lsn),
@@ -139,14 +138,8 @@ impl<P: Protocol> PartialEq for Input<P> {
         match (self, other) {
             (Self::Start, Self::Start) => true,
             (
-                Self::Receive {
-                    from: sender,
-                    message,
-                },
-                Self::Receive {
-                    from: other_sender,
-                    message: other_message,
-                },
+                Self::Receive { from: sender, message },
+                Self::Receive { from: other_sender, message: other_message },
             ) => sender == other_sender && message == other_message,
             (Self::Request(a), Self::Request(b)) => a == b,
             (Self::Timer(a), Self::Timer(b)) => a == b,

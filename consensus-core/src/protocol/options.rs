@@ -38,11 +38,7 @@ impl<O> fmt::Debug for NamedOption<O> {
 
 impl<O> NamedOption<O> {
     const fn new(name: &'static str, setter: Setter<O>) -> Self {
-        Self {
-            name,
-            setter,
-            requirement: None,
-        }
+        Self { name, setter, requirement: None }
     }
 
     /// One of `choices`, which are separated by `|` and begin with the default.
@@ -122,18 +118,15 @@ impl<O> NamedOption<O> {
                 set_value(options, choices.split('|').find(|choice| *choice == value)?)
             }
             Setter::Number(set_value) => set_value(options, value.parse().ok()?),
-            Setter::Percent(set_value) => set_value(
-                options,
-                value.parse().ok().filter(|percent| *percent <= 100)?,
-            ),
+            Setter::Percent(set_value) => {
+                set_value(options, value.parse().ok().filter(|percent| *percent <= 100)?)
+            }
             Setter::Bytes(set_value) => {
                 set_value(options, quantity::size(value).ok()?.try_into().ok()?)
             }
             Setter::Time(set_value) => set_value(
                 options,
-                quantity::duration(value)
-                    .ok()
-                    .filter(|duration| !duration.is_zero())?,
+                quantity::duration(value).ok().filter(|duration| !duration.is_zero())?,
             ),
         }
         Some(())
@@ -221,9 +214,8 @@ pub fn apply<A: Algorithm>(
     }
     let mut new_options = options.clone();
     for (position, option) in named_options.iter().enumerate() {
-        for (_, value) in indexed_values
-            .iter()
-            .filter(|(option_index, _)| *option_index == position)
+        for (_, value) in
+            indexed_values.iter().filter(|(option_index, _)| *option_index == position)
         {
             let invalid_value_error = || OptionError::Invalid {
                 algorithm,
@@ -231,9 +223,7 @@ pub fn apply<A: Algorithm>(
                 expected: option.describe_expected_value(),
                 value: value.as_ref().to_string(),
             };
-            option
-                .set(&mut new_options, value.as_ref())
-                .ok_or_else(invalid_value_error)?;
+            option.set(&mut new_options, value.as_ref()).ok_or_else(invalid_value_error)?;
         }
     }
     *options = new_options;

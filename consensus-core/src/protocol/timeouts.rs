@@ -26,13 +26,7 @@ impl Timeouts {
     /// become too short when a round trip exceeds `round_trip_max`.
     #[must_use]
     pub const fn fixed(option: &'static str, value: Duration, round_trip_max: Duration) -> Self {
-        Self {
-            option,
-            value,
-            round_trip_max,
-            are_scalable: false,
-            wait_for_disks: false,
-        }
+        Self { option, value, round_trip_max, are_scalable: false, wait_for_disks: false }
     }
 
     /// Declares that every heartbeat, and its response, waits for the sender's pending disk write.
@@ -41,20 +35,14 @@ impl Timeouts {
     #[must_use]
     #[doc(alias = "with_disk_waits")]
     pub const fn behind_disks(self) -> Self {
-        Self {
-            wait_for_disks: true,
-            ..self
-        }
+        Self { wait_for_disks: true, ..self }
     }
 
     /// Allows the driver to stretch the timeouts if they `are_defaults`.
     #[must_use]
     #[doc(alias = "scaled_if")]
     pub const fn stretched_when(self, are_defaults: bool) -> Self {
-        Self {
-            are_scalable: are_defaults,
-            ..self
-        }
+        Self { are_scalable: are_defaults, ..self }
     }
 
     /// The name of the option that becomes too short first as round trips grow.
@@ -120,16 +108,9 @@ impl Timeouts {
     pub fn and(self, other: Self) -> Self {
         let are_scalable = self.are_scalable && other.are_scalable;
         let wait_for_disks = self.wait_for_disks || other.wait_for_disks;
-        let tighter_timeouts = if other.round_trip_max < self.round_trip_max {
-            other
-        } else {
-            self
-        };
-        Self {
-            are_scalable,
-            wait_for_disks,
-            ..tighter_timeouts
-        }
+        let tighter_timeouts =
+            if other.round_trip_max < self.round_trip_max { other } else { self };
+        Self { are_scalable, wait_for_disks, ..tighter_timeouts }
     }
 }
 
@@ -158,18 +139,8 @@ mod tests {
     #[test]
     fn combined_timeouts_take_the_tighter_limit_and_scale_only_if_both_do() {
         let resend_timeouts = Timeouts::fixed("resend", ms(100), ms(20)).stretched_when(true);
-        assert_eq!(
-            ELECTION_TIMEOUTS.and(resend_timeouts),
-            resend_timeouts.stretched_when(false)
-        );
-        assert_eq!(
-            resend_timeouts.and(ELECTION_TIMEOUTS.stretched_when(true)),
-            resend_timeouts
-        );
-        assert!(
-            resend_timeouts
-                .and(ELECTION_TIMEOUTS.behind_disks())
-                .wait_for_disks()
-        );
+        assert_eq!(ELECTION_TIMEOUTS.and(resend_timeouts), resend_timeouts.stretched_when(false));
+        assert_eq!(resend_timeouts.and(ELECTION_TIMEOUTS.stretched_when(true)), resend_timeouts);
+        assert!(resend_timeouts.and(ELECTION_TIMEOUTS.behind_disks()).wait_for_disks());
     }
 }

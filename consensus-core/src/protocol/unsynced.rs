@@ -18,10 +18,7 @@ impl<T> Unsynced<T> {
     /// Creates an empty queue. `durable_lsn` is the highest durable LSN.
     #[must_use]
     pub const fn new(durable_lsn: Lsn) -> Self {
-        Self {
-            durable_lsn,
-            pending_facts: VecDeque::new(),
-        }
+        Self { durable_lsn, pending_facts: VecDeque::new() }
     }
 
     /// Queues `fact`, which becomes true once record `lsn` is durable.
@@ -36,10 +33,7 @@ impl<T> Unsynced<T> {
     pub fn settle(&mut self, durable_lsn: Lsn) -> impl Iterator<Item = T> + '_ {
         self.durable_lsn = durable_lsn;
         core::iter::from_fn(move || {
-            self.pending_facts
-                .front()
-                .is_some_and(|(lsn, _)| *lsn <= durable_lsn)
-                .then_some(())?;
+            self.pending_facts.front().is_some_and(|(lsn, _)| *lsn <= durable_lsn).then_some(())?;
             self.pending_facts.pop_front().map(|(_, fact)| fact)
         })
     }
@@ -64,9 +58,7 @@ impl<T> Unsynced<T> {
     }
 
     fn comparison_keys(&self) -> impl Iterator<Item = (u64, &T)> + '_ {
-        self.pending_facts
-            .iter()
-            .map(|(lsn, fact)| (lsn.beyond(self.durable_lsn), fact))
+        self.pending_facts.iter().map(|(lsn, fact)| (lsn.beyond(self.durable_lsn), fact))
     }
 }
 
@@ -98,10 +90,7 @@ impl Since {
     /// Tracks an authority stored in record `lsn`. `durable_lsn` is the highest durable LSN.
     #[must_use]
     pub const fn new(lsn: Lsn, durable_lsn: Lsn) -> Self {
-        Self {
-            lsn,
-            records_until_durable: lsn.beyond(durable_lsn),
-        }
+        Self { lsn, records_until_durable: lsn.beyond(durable_lsn) }
     }
 
     /// Reports that all records up to `durable_lsn` are durable.

@@ -33,12 +33,8 @@ impl<H: Hosting> Algorithm for Replicated<H> {
         let mut outer_option_names = H::Outer::ignored_options(&options.outer, true);
         // The machine's service is built from the outer protocol's options.
         outer_option_names.retain(|name| name != "service");
-        let group_option_names = group_option_names
-            .iter()
-            .map(|name| format!("group.{name}"));
-        let outer_option_names = outer_option_names
-            .iter()
-            .map(|name| format!("outer.{name}"));
+        let group_option_names = group_option_names.iter().map(|name| format!("group.{name}"));
+        let outer_option_names = outer_option_names.iter().map(|name| format!("outer.{name}"));
         group_option_names.chain(outer_option_names).collect()
     }
 
@@ -87,15 +83,10 @@ impl<H: Hosting> Algorithm for Replicated<H> {
     }
 
     fn cluster_settings(options: &Options<H>) -> Vec<(&'static str, String)> {
-        let replica_count = options
-            .replicas
-            .map_or("all".into(), |count| format!("{count}"));
+        let replica_count = options.replicas.map_or("all".into(), |count| format!("{count}"));
         let mut settings = H::Group::cluster_settings(&options.group);
         settings.extend(H::Outer::cluster_settings(&options.outer));
-        settings.extend([
-            ("replicas", replica_count),
-            ("log_algorithm", H::Group::NAME.into()),
-        ]);
+        settings.extend([("replicas", replica_count), ("log_algorithm", H::Group::NAME.into())]);
         settings
     }
 
@@ -133,10 +124,7 @@ impl<H: Hosting> Algorithm for Replicated<H> {
     }
 
     fn describe(&self) -> String {
-        format!(
-            "{:?}",
-            self.build_status(Description::new, Description::new)
-        )
+        format!("{:?}", self.build_status(Description::new, Description::new))
     }
 
     fn unresolved(&self) -> Option<Unresolved> {
@@ -153,8 +141,7 @@ impl<H: Hosting> Algorithm for Replicated<H> {
 
     /// Only for readiness. The membership is fixed, so admission uses no rosters.
     fn rosters(&self) -> Vec<Roster> {
-        self.replica()
-            .map_or_else(Vec::new, |host| host.replica().rosters())
+        self.replica().map_or_else(Vec::new, |host| host.replica().rosters())
     }
 
     fn warning(&self) -> Option<String> {

@@ -99,12 +99,6 @@ impl PendingCheckpoint {
     pub(super) fn encodes(&self, encoding_tail: &[u8], record: &impl crate::Wire) -> bool {
         let mut encoding = alloc::vec::Vec::new();
         record.encode(&mut encoding);
-        encoding
-            == [
-                &self.encoding_slices[0],
-                &self.encoding_slices[1],
-                encoding_tail,
-            ]
-            .concat()
+        encoding == [&self.encoding_slices[0], &self.encoding_slices[1], encoding_tail].concat()
     }
 }

@@ -48,9 +48,8 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     pub(super) fn compact_released(&mut self, released_through: Lsn, effects: &mut Effects<Self>) {
         let is_released = |point: &SnapshotPoint| point.boundary.last_lsn <= released_through;
         let released_count = self.snapshot_points.partition_point(is_released);
-        let Some(point) = released_count
-            .checked_sub(1)
-            .map(|point_index| self.snapshot_points[point_index])
+        let Some(point) =
+            released_count.checked_sub(1).map(|point_index| self.snapshot_points[point_index])
         else {
             return;
         };
@@ -83,12 +82,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         if self.can_snapshot(self.applied_index) {
             self.bytes_since_snapshot = 0;
             self.snapshot_points.clear();
-            self.take_snapshot(
-                self.applied_index,
-                self.applied_epoch,
-                self.log.encode(),
-                effects,
-            );
+            self.take_snapshot(self.applied_index, self.applied_epoch, self.log.encode(), effects);
         }
     }
 

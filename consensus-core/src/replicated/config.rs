@@ -132,23 +132,15 @@ impl<H: Hosting> Config<H> {
             return Err(format!("{name} must be more than zero"));
         }
         let replica_count = options.replicas.unwrap_or(members.count());
-        let first_replica_index = members
-            .count()
-            .checked_sub(replica_count)
-            .filter(|_| replica_count > 0);
+        let first_replica_index =
+            members.count().checked_sub(replica_count).filter(|_| replica_count > 0);
         let Some(first_replica_index) = first_replica_index else {
             let machine_count = members.count();
-            return Err(format!(
-                "replicas = {replica_count}: there are {machine_count} machines"
-            ));
+            return Err(format!("replicas = {replica_count}: there are {machine_count} machines"));
         };
         let replicas: Vec<NodeId> = members.iter().skip(first_replica_index).collect();
         let group_members = Members::new(replicas.iter().copied()).map_err(|e| e.to_string())?;
-        let replica_id = if replicas.contains(&node) {
-            node
-        } else {
-            replicas[0]
-        };
+        let replica_id = if replicas.contains(&node) { node } else { replicas[0] };
         Ok(Self {
             node,
             machines: members.iter().collect(),

@@ -213,10 +213,8 @@ impl<G: LogAlgorithm, P: Algorithm> Protocol for Host<G, P> {
 }
 
 impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
-    const GROUP_MAPPING: FnMapping<G, Self> = FnMapping {
-        record: Record::Group,
-        timer: Timer::Group,
-    };
+    const GROUP_MAPPING: FnMapping<G, Self> =
+        FnMapping { record: Record::Group, timer: Timer::Group };
 
     /// Like [`Protocol::recover`]. `last_lsn` is the last LSN on the machine's disk, of any protocol.
     pub(crate) fn recover_until(
@@ -281,10 +279,9 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     }
 
     fn forward_group_messages(&mut self, effects: &mut Effects<Self>) {
-        self.group
-            .forward_messages(effects, |to, message, send_message| {
-                send_message(to, Message::Group(message));
-            });
+        self.group.forward_messages(effects, |to, message, send_message| {
+            send_message(to, Message::Group(message));
+        });
     }
 
     /// Passes an input to the hosted node, or drops it if the node does not run here.
@@ -357,11 +354,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                 self.step_group(now, Input::Receive { from, message }, effects);
             }
             Message::ToHosted(message) => self.step_hosted(now, Input::Receive { from, message }),
-            Message::Snapshot {
-                manifest,
-                at: offset,
-                part,
-            } => {
+            Message::Snapshot { manifest, at: offset, part } => {
                 self.on_snapshot_part(from, manifest, offset, &part, effects);
             }
             Message::SnapshotWanted { id, at: offset } => {

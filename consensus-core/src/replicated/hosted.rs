@@ -87,10 +87,7 @@ struct HostedOutlet<'a, G: LogAlgorithm, P: Algorithm> {
 impl<G: LogAlgorithm, P: Algorithm> Outlet<P::Message, P::Event> for HostedOutlet<'_, G, P> {
     fn message(&mut self, to: NodeId, message: P::Message) {
         let incarnation = self.incarnation;
-        let message = Message::FromHosted {
-            run: incarnation,
-            message,
-        };
+        let message = Message::FromHosted { run: incarnation, message };
         self.effects.send_early(to, message, Early::QuorumHolds);
     }
 
@@ -98,13 +95,8 @@ impl<G: LogAlgorithm, P: Algorithm> Outlet<P::Message, P::Event> for HostedOutle
         // Keep the original reason. It is checked where the message was created, against the hosted
         // node's LSNs.
         let incarnation = self.incarnation;
-        let message = Message::FromHosted {
-            run: incarnation,
-            message,
-        };
-        self.effects
-            .early_messages
-            .push((to, message, early_reason));
+        let message = Message::FromHosted { run: incarnation, message };
+        self.effects.early_messages.push((to, message, early_reason));
     }
 
     fn event(&mut self, event: P::Event) {
@@ -153,15 +145,11 @@ impl<P: Algorithm> HostedNode<P> {
         let checkpoint_bytes_min = unsplit_bytes_max(self.part_bytes);
         if let Input::Request(request) = &input
             && self.proposals.can_begin_checkpoint()
-            && let Some(encoding_slices) = self
-                .protocol
-                .begin_checkpoint(request, checkpoint_bytes_min)
+            && let Some(encoding_slices) =
+                self.protocol.begin_checkpoint(request, checkpoint_bytes_min)
         {
-            self.proposals.checkpoint = Some(PendingCheckpoint::new(
-                self.incarnation,
-                encoding_slices,
-                self.part_bytes,
-            ));
+            self.proposals.checkpoint =
+                Some(PendingCheckpoint::new(self.incarnation, encoding_slices, self.part_bytes));
             (self.checkpoint_start_lsn, self.checkpoint_lsn) = (self.last_lsn().next(), None);
             return;
         }
@@ -206,24 +194,15 @@ impl<P: Algorithm> HostedNode<P> {
 
     /// Takes the encoding of the record that has just been committed, if it is long.
     pub(super) fn take_shared_encoding(&mut self, lsn: Lsn) -> Option<Rope> {
-        self.shared_encodings
-            .front()
-            .filter(|(oldest_lsn, _)| *oldest_lsn == lsn)?;
-        self.shared_encodings
-            .pop_front()
-            .map(|(_, encoding)| encoding)
+        self.shared_encodings.front().filter(|(oldest_lsn, _)| *oldest_lsn == lsn)?;
+        self.shared_encodings.pop_front().map(|(_, encoding)| encoding)
     }
 
     /// Timers set since they were last taken.
     pub(super) fn take_timers(
         &mut self,
-    ) -> alloc::vec::Drain<
-        '_,
-        (
-            P::Timer,
-            Option<core::ops::RangeInclusive<core::time::Duration>>,
-        ),
-    > {
+    ) -> alloc::vec::Drain<'_, (P::Timer, Option<core::ops::RangeInclusive<core::time::Duration>>)>
+    {
         self.effects.timers.drain(..)
     }
 
@@ -254,8 +233,7 @@ impl<P: Algorithm> HostedNode<P> {
         self.end_checkpoint();
         let first_lsn = self.effects.last_lsn.0 + 1 - self.effects.records.len() as u64;
         let records = self.effects.records.drain(..).zip(first_lsn..);
-        self.unproposed_records
-            .extend(records.map(|(record, lsn)| (Lsn(lsn), record)));
+        self.unproposed_records.extend(records.map(|(record, lsn)| (Lsn(lsn), record)));
         let has_held_output = self.has_held_output();
         let has_forced_record = self.effects.forced_lsn > self.forced_lsn;
         if (has_held_output || has_forced_record) && self.has_unproposed_records() {
@@ -264,8 +242,7 @@ impl<P: Algorithm> HostedNode<P> {
             *last_token += 1;
             self.effects.last_lsn = self.effects.last_lsn.next();
             let condition = DurabilityCondition::ReadConfirmed(Token(*last_token));
-            self.pending_lsns
-                .push_back((self.effects.last_lsn, condition));
+            self.pending_lsns.push_back((self.effects.last_lsn, condition));
             requests.push(GroupRequest::ProveLeadership(Token(*last_token)));
         }
         requests.extend(self.take_proposals());
@@ -278,17 +255,10 @@ impl<P: Algorithm> HostedNode<P> {
             }
         }
         self.forced_lsn = self.effects.forced_lsn;
-        let mut outlet = HostedOutlet::<G, P> {
-            incarnation: self.incarnation,
-            effects,
-            release_before: None,
-        };
+        let mut outlet =
+            HostedOutlet::<G, P> { incarnation: self.incarnation, effects, release_before: None };
         self.gate.admit(&mut self.effects, &mut outlet);
-        requests.extend(
-            outlet
-                .release_before
-                .map(|before_lsn| self.release_request(before_lsn)),
-        );
+        requests.extend(outlet.release_before.map(|before_lsn| self.release_request(before_lsn)));
         self.held_message_count = self.effects.held_messages.len();
         requests
     }
@@ -311,14 +281,12 @@ impl<P: Algorithm> HostedNode<P> {
                 pending_checkpoint.filter(|pending_checkpoint| !pending_checkpoint.is_interrupted)
             {
                 let (lsn, record) = self.unproposed_records.remove(0);
-                self.shared_encodings
-                    .push_back((lsn, Rope::encode(&record)));
+                self.shared_encodings.push_back((lsn, Rope::encode(&record)));
                 self.queue_record(lsn, pending_checkpoint.proposed_bytes, encoding_tail);
             }
         }
         self.queue_unproposed(self.unproposed_records.len());
-        self.pending_lsns
-            .push_back((self.last_queued_lsn, DurabilityCondition::Committed));
+        self.pending_lsns.push_back((self.last_queued_lsn, DurabilityCondition::Committed));
     }
 
     /// Encodes and queues the first `record_count` unproposed records.
@@ -329,16 +297,12 @@ impl<P: Algorithm> HostedNode<P> {
             let start_offset = buffer.len();
             record.encode(&mut buffer);
             if buffer.len() - start_offset >= SHARED_BYTES_MIN {
-                self.shared_encodings
-                    .push_back((lsn, Rope::encode(&record)));
+                self.shared_encodings.push_back((lsn, Rope::encode(&record)));
             }
             (lsn, start_offset..buffer.len())
         };
-        let record_ranges: Vec<_> = self
-            .unproposed_records
-            .drain(..record_count)
-            .map(encode_record)
-            .collect();
+        let record_ranges: Vec<_> =
+            self.unproposed_records.drain(..record_count).map(encode_record).collect();
         let buffer = Bytes::from(buffer);
         for (lsn, range) in record_ranges {
             self.queue_record(lsn, 0, buffer.slice(range));
@@ -361,11 +325,7 @@ impl<P: Algorithm> HostedNode<P> {
     fn release_request(&self, before_lsn: Lsn) -> GroupRequest {
         let incarnation = self.incarnation;
         let mut encoded_command = Vec::new();
-        Command::Release {
-            run: incarnation,
-            before: before_lsn,
-        }
-        .encode(&mut encoded_command);
+        Command::Release { run: incarnation, before: before_lsn }.encode(&mut encoded_command);
         GroupRequest::Write(Commands::one(&encoded_command))
     }
 
@@ -402,23 +362,18 @@ impl<P: Algorithm> HostedNode<P> {
         }
         let durable_lsn = durable_lsn?;
         let previous_held_count = self.effects.held_messages.len() + self.effects.held_event_count;
-        let mut outlet = HostedOutlet::<G, P> {
-            incarnation: self.incarnation,
-            effects,
-            release_before: None,
-        };
+        let mut outlet =
+            HostedOutlet::<G, P> { incarnation: self.incarnation, effects, release_before: None };
         self.gate.open(durable_lsn, &mut self.effects, &mut outlet);
-        let release_request = outlet
-            .release_before
-            .map(|before_lsn| self.release_request(before_lsn));
+        let release_request =
+            outlet.release_before.map(|before_lsn| self.release_request(before_lsn));
         self.held_message_count = self.effects.held_messages.len();
         if self.held_message_count + self.effects.held_event_count < previous_held_count {
             // A lower bound, because writes without held output are pending too.
             let pending_count = self.pending_lsns.len() as u64;
             self.held_batch_counts.1 = self.held_batch_counts.0.saturating_sub(pending_count);
         }
-        self.protocol
-            .handle(now, Input::Durable(durable_lsn), &mut self.effects);
+        self.protocol.handle(now, Input::Durable(durable_lsn), &mut self.effects);
         Some(release_request.into_iter().collect())
     }
 }

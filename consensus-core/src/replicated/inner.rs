@@ -25,10 +25,7 @@ pub(crate) struct OutgoingMessages<P: Protocol> {
 
 impl<P: Protocol> Default for OutgoingMessages<P> {
     fn default() -> Self {
-        Self {
-            early_messages: Vec::new(),
-            held_messages: Vec::new(),
-        }
+        Self { early_messages: Vec::new(), held_messages: Vec::new() }
     }
 }
 
@@ -41,9 +38,7 @@ impl<P: Protocol> OutgoingMessages<P> {
     ) {
         for (to, message, early_reason) in self.early_messages.drain(..) {
             route_message(to, message, &mut |to, message| {
-                outer_effects
-                    .early_messages
-                    .push((to, message, early_reason))
+                outer_effects.early_messages.push((to, message, early_reason))
             });
         }
         for (to, message) in self.held_messages.drain(..) {
@@ -82,11 +77,7 @@ impl<P: Protocol, O: Protocol> OuterMapping<P, O> for FnMapping<P, O> {
 
 impl<P: Protocol> NestedProtocol<P> {
     pub(crate) const fn new(protocol: P, durable_lsn: Lsn) -> Self {
-        Self {
-            protocol,
-            effects: Effects::new(durable_lsn),
-            released_before: Lsn::ZERO,
-        }
+        Self { protocol, effects: Effects::new(durable_lsn), released_before: Lsn::ZERO }
     }
 
     /// Handles one input. Its records take the outer protocol's next LSNs.
@@ -125,9 +116,7 @@ impl<P: Protocol> NestedProtocol<P> {
         // have no records.
         if effects.has_records() {
             let records = effects.records.drain(..);
-            outer_effects
-                .records
-                .extend(records.map(|record| mapping.record(record)));
+            outer_effects.records.extend(records.map(|record| mapping.record(record)));
         }
         outer_effects.last_lsn = effects.last_lsn;
         outer_effects.forced_lsn = outer_effects.forced_lsn.max(effects.forced_lsn);
@@ -167,14 +156,8 @@ impl<P: Protocol> NestedProtocol<P> {
     /// Lends the messages to a caller that needs this protocol's owner to address them. A second
     /// call takes the emptied vectors back.
     pub(crate) const fn swap_messages(&mut self, outgoing_messages: &mut OutgoingMessages<P>) {
-        core::mem::swap(
-            &mut self.effects.early_messages,
-            &mut outgoing_messages.early_messages,
-        );
-        core::mem::swap(
-            &mut self.effects.held_messages,
-            &mut outgoing_messages.held_messages,
-        );
+        core::mem::swap(&mut self.effects.early_messages, &mut outgoing_messages.early_messages);
+        core::mem::swap(&mut self.effects.held_messages, &mut outgoing_messages.held_messages);
     }
 
     /// Forwards events, preserving whether they are early or held. `map_event` maps each to an outer

@@ -29,19 +29,12 @@ impl<G: Algorithm, P: Algorithm> PropertyNames<G, P> {
     const PADDED_NAMES: [&'static str; 64] = {
         let mut names = [""; 64];
         let mut position = 0;
-        let name_lists = [
-            Self::OWN_PROPERTIES,
-            Self::OUTER_PROPERTIES,
-            Self::GROUP_PROPERTIES,
-        ];
+        let name_lists = [Self::OWN_PROPERTIES, Self::OUTER_PROPERTIES, Self::GROUP_PROPERTIES];
         let mut list_index = 0;
         while list_index < name_lists.len() {
             let mut i = 0;
             while i < name_lists[list_index].len() {
-                assert!(
-                    position < Self::PROPERTIES_MAX,
-                    "more properties than a list holds"
-                );
+                assert!(position < Self::PROPERTIES_MAX, "more properties than a list holds");
                 names[position] = name_lists[list_index][i];
                 (position, i) = (position + 1, i + 1);
             }
@@ -172,8 +165,7 @@ impl<G: LogAlgorithm, P: Algorithm> HostInvariants<G, P> {
         }
         let (produced_batch_count, released_batch_count) = hosted.held_batch_counts;
         if hosted.incarnation == self.latest_incarnation {
-            self.produced_batch_counts
-                .insert(node, (hosted.incarnation, produced_batch_count));
+            self.produced_batch_counts.insert(node, (hosted.incarnation, produced_batch_count));
             return Ok(());
         }
         self.check_counts[1] += 1;

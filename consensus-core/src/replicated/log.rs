@@ -94,13 +94,7 @@ pub(super) struct RecordBoundary {
 
 impl<R> From<RecordBoundary> for Log<R> {
     /// A log whose records are all released.
-    fn from(
-        RecordBoundary {
-            incarnation,
-            host_claim,
-            last_lsn,
-        }: RecordBoundary,
-    ) -> Self {
+    fn from(RecordBoundary { incarnation, host_claim, last_lsn }: RecordBoundary) -> Self {
         Self {
             incarnation,
             host_claim,
@@ -151,9 +145,7 @@ impl<R: Wire> Log<R> {
 
     /// Decodes the unreleased records after `lsn`.
     pub(super) fn records_after(&self, lsn: Lsn) -> impl Iterator<Item = (Lsn, R)> + '_ {
-        let first_index = self
-            .records
-            .partition_point(|(record_lsn, _)| *record_lsn <= lsn);
+        let first_index = self.records.partition_point(|(record_lsn, _)| *record_lsn <= lsn);
         self.records.range(first_index..).map(|(lsn, encoding)| {
             let record = R::decode(encoding.to_bytes());
             (*lsn, record.expect("only valid records are kept"))
@@ -173,15 +165,8 @@ impl<R: Wire> Log<R> {
         if let Some((_, record)) = self.records.back_mut() {
             let copy_record = || Encoding::Contiguous(Bytes::copy_from_slice(&record.to_bytes()));
             let detached_encoding = original_encoding.map_or_else(copy_record, Encoding::Sliced);
-            assert_eq!(
-                detached_encoding.len(),
-                record.len(),
-                "the host wrote another record"
-            );
-            debug_assert!(
-                detached_encoding == *record,
-                "the host wrote another record"
-            );
+            assert_eq!(detached_encoding.len(), record.len(), "the host wrote another record");
+            debug_assert!(detached_encoding == *record, "the host wrote another record");
             *record = detached_encoding;
         }
     }
@@ -221,11 +206,9 @@ impl<R: Wire> Log<R> {
         let mut input = Decoder::new(bytes);
         let incarnation = Field::take(&mut input)?;
         let host_claim = match bool::take(&mut input)? {
-            true => Some((
-                Field::take(&mut input)?,
-                Field::take(&mut input)?,
-                Field::take(&mut input)?,
-            )),
+            true => {
+                Some((Field::take(&mut input)?, Field::take(&mut input)?, Field::take(&mut input)?))
+            }
             false => None,
         };
         let last_lsn = Field::take(&mut input)?;
@@ -257,31 +240,22 @@ impl<R: Wire> Log<R> {
     /// host, and is ignored.
     pub(super) fn apply(&mut self, command: Bytes) -> ApplyOutcome {
         match Command::decode(command.clone()) {
-            Ok(Command::Begin {
-                node,
-                boot,
-                attempt,
-            }) => {
+            Ok(Command::Begin { node, boot, attempt }) => {
                 self.incarnation = Boot(self.incarnation.0 + 1);
                 self.host_claim = Some((node, boot, attempt));
                 self.partial_record = PartialRecord::default();
                 ApplyOutcome::IncarnationStarted((node, boot, attempt))
             }
-            Ok(Command::Write {
-                run: incarnation,
-                previous: previous_lsn,
-                lsn,
-                record,
-            }) if incarnation == self.incarnation
-                && previous_lsn == self.last_lsn
-                && R::decode(record.clone()).is_ok() =>
+            Ok(Command::Write { run: incarnation, previous: previous_lsn, lsn, record })
+                if incarnation == self.incarnation
+                    && previous_lsn == self.last_lsn
+                    && R::decode(record.clone()).is_ok() =>
             {
                 self.write(lsn, Encoding::Contiguous(record))
             }
-            Ok(Command::Release {
-                run: incarnation,
-                before: before_lsn,
-            }) if incarnation == self.incarnation => {
+            Ok(Command::Release { run: incarnation, before: before_lsn })
+                if incarnation == self.incarnation =>
+            {
                 let released_count = self.records.partition_point(|(lsn, _)| *lsn < before_lsn);
                 let mut outcome = ApplyOutcome::NoEffect;
                 for (lsn, record) in self.records.drain(..released_count) {
@@ -336,9 +310,7 @@ mod tests {
     }
 
     fn test_record() -> TestRecord {
-        TestRecord::Text {
-            text: "a record".into(),
-        }
+        TestRecord::Text { text: "a record".into() }
     }
 
     fn encoded(command: &impl Wire) -> Bytes {
@@ -364,11 +336,7 @@ mod tests {
     /// A log in which one incarnation has begun.
     fn started_log() -> Log<TestRecord> {
         let mut log = Log::default();
-        log.apply(encoded(&Command::Begin {
-            node: NodeId(1),
-            boot: Boot(1),
-            attempt: 1,
-        }));
+        log.apply(encoded(&Command::Begin { node: NodeId(1), boot: Boot(1), attempt: 1 }));
         log
     }
 
@@ -380,10 +348,7 @@ mod tests {
         // A replica that receives a snapshot between two parts can complete the record.
         let mut log =
             Log::<TestRecord>::decode(log.encode().to_bytes()).expect("it was just encoded");
-        assert_eq!(
-            log.apply(part_command(1, 5..99)),
-            ApplyOutcome::RecordWritten(Lsn(1))
-        );
+        assert_eq!(log.apply(part_command(1, 5..99)), ApplyOutcome::RecordWritten(Lsn(1)));
         assert!(log.records_after(Lsn::ZERO).eq([(Lsn(1), test_record())]));
         assert_eq!(Log::decode(log.encode().to_bytes()).as_ref(), Ok(&log));
     }

@@ -69,10 +69,7 @@ pub enum Record<G, O> {
 impl<G, O> Message<G, O> {
     /// Whether this is a message of the outer protocol.
     pub(super) const fn is_outer(&self) -> bool {
-        matches!(
-            self,
-            Self::Own(_) | Self::ToHosted(_) | Self::FromHosted { .. }
-        )
+        matches!(self, Self::Own(_) | Self::ToHosted(_) | Self::FromHosted { .. })
     }
 
     /// Wraps a [relay](super::relay) envelope. This enum cannot gain a variant, and releases without
@@ -86,11 +83,7 @@ impl<G, O> Message<G, O> {
             coming: Vec::new(),
             size: 0,
         });
-        Self::Snapshot {
-            manifest,
-            at: 0,
-            part: envelope,
-        }
+        Self::Snapshot { manifest, at: 0, part: envelope }
     }
 
     /// The inverse of [`Self::from_envelope`].
@@ -168,19 +161,12 @@ impl<G: Wire, O: Wire> Wire for Message<G, O> {
                 out.push(3);
                 message.encode(out);
             }
-            Self::FromHosted {
-                run: incarnation,
-                message,
-            } => {
+            Self::FromHosted { run: incarnation, message } => {
                 out.push(4);
                 incarnation.put(out);
                 message.encode(out);
             }
-            Self::Snapshot {
-                manifest,
-                at: offset,
-                part,
-            } => {
+            Self::Snapshot { manifest, at: offset, part } => {
                 out.push(5);
                 manifest.put(out);
                 offset.put(out);
@@ -225,10 +211,7 @@ impl<G: Wire, O: Wire> Wire for Message<G, O> {
                 input.finish("SnapshotWanted")?;
                 Ok(message)
             }
-            kind => Err(DecodeError::UnknownKind {
-                kind,
-                what: "Message",
-            }),
+            kind => Err(DecodeError::UnknownKind { kind, what: "Message" }),
         }
     }
 }
@@ -287,10 +270,7 @@ impl<G: Wire, O: Wire> Wire for Record<G, O> {
                 input.finish("Snapshot")?;
                 Ok(record)
             }
-            kind => Err(DecodeError::UnknownKind {
-                kind,
-                what: "Record",
-            }),
+            kind => Err(DecodeError::UnknownKind { kind, what: "Record" }),
         }
     }
 }

@@ -48,10 +48,7 @@ impl<H: Hosting> fmt::Debug for Replicated<H> {
             .field("node", &self.config.node)
             .field("run", &host.map_or(Boot(0), |host| host.log.incarnation))
             .field("leader", &host.and_then(|host| host.leader))
-            .field(
-                "applied",
-                &host.map_or(Index::ZERO, |host| host.applied_index),
-            )
+            .field("applied", &host.map_or(Index::ZERO, |host| host.applied_index))
             .finish_non_exhaustive()
     }
 }
@@ -235,14 +232,10 @@ impl<H: Hosting> Replicated<H> {
 
 // Routes inputs and outputs between a machine's components.
 impl<H: Hosting> Replicated<H> {
-    const HOST_MAPPING: FnMapping<Host<Group<H>, Outer<H>>, Self> = FnMapping {
-        record: |record| record,
-        timer: |timer| timer,
-    };
-    const LOCAL_MAPPING: FnMapping<Outer<H>, Self> = FnMapping {
-        record: Record::Own,
-        timer: Timer::Own,
-    };
+    const HOST_MAPPING: FnMapping<Host<Group<H>, Outer<H>>, Self> =
+        FnMapping { record: |record| record, timer: |timer| timer };
+    const LOCAL_MAPPING: FnMapping<Outer<H>, Self> =
+        FnMapping { record: Record::Own, timer: Timer::Own };
 
     pub(super) fn replica(&self) -> Option<&Host<Group<H>, Outer<H>>> {
         self.host.as_ref().map(|host| &host.protocol)
@@ -250,14 +243,8 @@ impl<H: Hosting> Replicated<H> {
 
     /// The latest incarnation that this machine knows of, and its host.
     pub(super) fn latest_incarnation(&self) -> (Boot, Option<NodeId>) {
-        let latest_in_log = self
-            .replica()
-            .map_or((Boot(0), None), |host| host.latest_incarnation);
-        if latest_in_log.0 > self.last_seen_host.0 {
-            latest_in_log
-        } else {
-            self.last_seen_host
-        }
+        let latest_in_log = self.replica().map_or((Boot(0), None), |host| host.latest_incarnation);
+        if latest_in_log.0 > self.last_seen_host.0 { latest_in_log } else { self.last_seen_host }
     }
 
     fn step_host(
@@ -285,8 +272,7 @@ impl<H: Hosting> Replicated<H> {
     }
 
     fn step_local(&mut self, now: Time, input: Input<Outer<H>>, effects: &mut Effects<Self>) {
-        self.local_node
-            .handle(now, input, &Self::LOCAL_MAPPING, effects);
+        self.local_node.handle(now, input, &Self::LOCAL_MAPPING, effects);
         self.forward_local_output(now, effects);
     }
 
@@ -298,18 +284,17 @@ impl<H: Hosting> Replicated<H> {
         let leader = self.replica().and_then(|host| host.leader);
         let is_hosted_silent = now.since(self.last_hosted_message_at) > HOSTED_SILENCE_TIMEOUT;
         let (replicas, router) = (&self.config.replicas, &mut self.router);
-        self.local_node
-            .forward_messages(effects, |to, message, send_message| {
-                if to != HOSTED {
-                    return router.send(now, to, Message::Own(message), send_message);
-                }
-                let may_be_host = |node: &NodeId| {
-                    is_hosted_silent || Some(*node) == last_known_host || Some(*node) == leader
-                };
-                for node in replicas.iter().copied().filter(may_be_host) {
-                    router.send(now, node, Message::ToHosted(message.clone()), send_message);
-                }
-            });
+        self.local_node.forward_messages(effects, |to, message, send_message| {
+            if to != HOSTED {
+                return router.send(now, to, Message::Own(message), send_message);
+            }
+            let may_be_host = |node: &NodeId| {
+                is_hosted_silent || Some(*node) == last_known_host || Some(*node) == leader
+            };
+            for node in replicas.iter().copied().filter(may_be_host) {
+                router.send(now, node, Message::ToHosted(message.clone()), send_message);
+            }
+        });
         self.local_node.forward_events(effects, |event| event);
     }
 
@@ -330,10 +315,7 @@ impl<H: Hosting> Replicated<H> {
             Message::Own(message) => {
                 self.step_local(now, Input::Receive { from, message }, effects)
             }
-            Message::FromHosted {
-                run: incarnation,
-                message,
-            } => {
+            Message::FromHosted { run: incarnation, message } => {
                 if incarnation >= self.latest_incarnation().0 {
                     self.last_seen_host = (incarnation, Some(from));
                 }

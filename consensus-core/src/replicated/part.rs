@@ -80,12 +80,8 @@ impl RecordSplitter {
         self.offset += self.next_part_bytes();
         let (bytes, is_last) = (self.record.slice(offset..self.offset), self.is_complete());
         if !self.is_split() {
-            let command = Command::Write {
-                run: incarnation,
-                previous: previous_lsn,
-                lsn,
-                record: bytes,
-            };
+            let command =
+                Command::Write { run: incarnation, previous: previous_lsn, lsn, record: bytes };
             commands.push_with(|out| command.encode(out));
         } else {
             let part_command = PartCommand::Part {
@@ -162,14 +158,9 @@ mod tests {
     #[test]
     fn every_command_fits_into_one_message() {
         for record_bytes in [(8 << 20) - (1 << 16), (8 << 20) - (1 << 16) + 1, 32 << 20] {
-            let longest_command_bytes = commands_for_record(record_bytes)
-                .iter()
-                .map(Bytes::len)
-                .max();
-            assert!(
-                longest_command_bytes < Some((8 << 20) - (1 << 15)),
-                "{record_bytes} bytes"
-            );
+            let longest_command_bytes =
+                commands_for_record(record_bytes).iter().map(Bytes::len).max();
+            assert!(longest_command_bytes < Some((8 << 20) - (1 << 15)), "{record_bytes} bytes");
         }
     }
 }

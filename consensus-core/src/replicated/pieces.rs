@@ -45,13 +45,7 @@ pub(super) struct PendingSnapshot {
 
 impl PendingSnapshot {
     pub(super) const fn new(manifest: Box<Manifest>, state: Rope, follow_up: FollowUp) -> Self {
-        Self {
-            manifest,
-            state,
-            follow_up,
-            written_bytes: 0,
-            written_lsns: None,
-        }
+        Self { manifest, state, follow_up, written_bytes: 0, written_lsns: None }
     }
 }
 
@@ -94,15 +88,10 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             let (piece_offset, state_bytes) =
                 (pending_snapshot.written_bytes, pending_snapshot.state.len());
             pending_snapshot.written_bytes = state_bytes.min(piece_offset + PIECE_BYTES);
-            let piece = pending_snapshot
-                .state
-                .slice(piece_offset..pending_snapshot.written_bytes);
+            let piece = pending_snapshot.state.slice(piece_offset..pending_snapshot.written_bytes);
             if pending_snapshot.written_bytes < state_bytes {
                 let manifest = piece_manifest(pending_snapshot.manifest.id, piece_offset);
-                let piece_lsn = effects.persist(Record::Snapshot {
-                    manifest,
-                    state: piece,
-                });
+                let piece_lsn = effects.persist(Record::Snapshot { manifest, state: piece });
                 pending_snapshot.written_lsns = Some((
                     pending_snapshot
                         .written_lsns
@@ -114,10 +103,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             // A lazy write is enough: the group's record that depends on the snapshot forces it to
             // disk.
             let manifest = pending_snapshot.manifest.clone();
-            let last_lsn = effects.persist_lazily(Record::Snapshot {
-                manifest,
-                state: piece,
-            });
+            let last_lsn = effects.persist_lazily(Record::Snapshot { manifest, state: piece });
             let first_lsn = pending_snapshot
                 .written_lsns
                 .map_or(last_lsn, |(first_piece_lsn, _)| first_piece_lsn);
@@ -128,18 +114,12 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     }
 
     fn on_snapshot_written(&mut self, written_snapshot: PendingSnapshot, first_lsn: Lsn) {
-        let PendingSnapshot {
-            manifest,
-            state,
-            follow_up,
-            ..
-        } = written_snapshot;
+        let PendingSnapshot { manifest, state, follow_up, .. } = written_snapshot;
         let request = match follow_up {
             FollowUp::ReportTaken => Request::SnapshotTaken(manifest.clone()),
-            FollowUp::ReportReceived(from) => Request::SnapshotReceived {
-                from,
-                manifest: manifest.clone(),
-            },
+            FollowUp::ReportReceived(from) => {
+                Request::SnapshotReceived { from, manifest: manifest.clone() }
+            }
             FollowUp::ReleaseOldCopy => {
                 let mut snapshots = self.snapshots.iter_mut();
                 if let Some(snapshot) =
@@ -151,11 +131,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             }
         };
         self.group_requests.push(request);
-        self.snapshots.push(Snapshot {
-            manifest,
-            state,
-            lsn: first_lsn,
-        });
+        self.snapshots.push(Snapshot { manifest, state, lsn: first_lsn });
     }
 
     /// The first LSN needed by the retained snapshots or the one being written.
@@ -165,10 +141,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             .front()
             .and_then(|pending_snapshot| pending_snapshot.written_lsns);
         let first_written_lsn = written_range.map(|(first_piece_lsn, _)| first_piece_lsn);
-        self.prune_snapshots()
-            .into_iter()
-            .chain(first_written_lsn)
-            .min()
+        self.prune_snapshots().into_iter().chain(first_written_lsn).min()
     }
 }
 
@@ -209,10 +182,6 @@ impl SnapshotAssembler {
         };
         // A rewritten snapshot replaces its older copy.
         self.snapshots.retain(|snapshot| snapshot.manifest.id != id);
-        self.snapshots.push(Snapshot {
-            manifest,
-            state: state.into(),
-            lsn: first_lsn,
-        });
+        self.snapshots.push(Snapshot { manifest, state: state.into(), lsn: first_lsn });
     }
 }

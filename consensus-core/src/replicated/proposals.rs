@@ -134,9 +134,7 @@ impl Proposals {
     pub(super) fn retire_completed(&mut self, committed_position: LogPosition, durable_lsn: Lsn) {
         let is_complete = |proposal: &Proposal| {
             proposal.end_position <= committed_position
-                && proposal
-                    .last_local_lsn
-                    .is_some_and(|last_lsn| last_lsn <= durable_lsn)
+                && proposal.last_local_lsn.is_some_and(|last_lsn| last_lsn <= durable_lsn)
         };
         while self.in_flight.front().is_some_and(is_complete) {
             self.in_flight.pop_front();
@@ -171,31 +169,18 @@ mod tests {
         assert_eq!(drain_and_count(&mut proposals), 4);
         proposals.mark_written(Lsn(9));
         proposals.retire_completed((Lsn(0), 2 * PROPOSAL_BYTES_MAX), Lsn(8));
-        assert_eq!(
-            drain_and_count(&mut proposals),
-            0,
-            "this disk has none of them"
-        );
+        assert_eq!(drain_and_count(&mut proposals), 0, "this disk has none of them");
         proposals.retire_completed((Lsn(0), 2 * PROPOSAL_BYTES_MAX), Lsn(9));
         assert_eq!(drain_and_count(&mut proposals), 2);
         proposals.retire_completed((Lsn(1), 0), Lsn(9));
-        assert_eq!(
-            drain_and_count(&mut proposals),
-            2,
-            "two are not written yet"
-        );
+        assert_eq!(drain_and_count(&mut proposals), 2, "two are not written yet");
     }
 
     #[test]
     fn short_commands_share_a_proposal() {
         let mut proposals = Proposals::default();
         (1..=100).for_each(|lsn| proposals.push(record_splitter(lsn, 9)));
-        assert_eq!(
-            proposals
-                .next_proposal(Lsn(100))
-                .map(|commands| commands.count()),
-            Some(100)
-        );
+        assert_eq!(proposals.next_proposal(Lsn(100)).map(|commands| commands.count()), Some(100));
         assert_eq!(proposals.next_proposal(Lsn(100)), None);
     }
 
@@ -214,10 +199,7 @@ mod tests {
         let drain = |proposals: &mut Proposals, last_queued_lsn| {
             while proposals.next_proposal(Lsn(last_queued_lsn)).is_some() {}
             assert!(proposals.queued_records.is_empty(), "no record waits");
-            proposals
-                .checkpoint
-                .as_ref()
-                .map(|checkpoint| checkpoint.proposed_bytes)
+            proposals.checkpoint.as_ref().map(|checkpoint| checkpoint.proposed_bytes)
         };
         assert_eq!(drain(&mut proposals, 0), Some(4), "one part when idle");
         proposals.push(record_splitter(1, 5_000));
@@ -232,10 +214,6 @@ mod tests {
         proposals.push(record_splitter(1, 16 * PROPOSAL_BYTES_MAX));
         proposals.retire_completed((Lsn(0), 1), Lsn(9));
         assert!(proposals.in_flight.is_empty());
-        assert!(
-            proposals
-                .checkpoint
-                .is_some_and(|checkpoint| checkpoint.is_finished())
-        );
+        assert!(proposals.checkpoint.is_some_and(|checkpoint| checkpoint.is_finished()));
     }
 }

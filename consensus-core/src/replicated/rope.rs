@@ -72,9 +72,7 @@ impl Rope {
     /// The bytes of `range`. They are copied only if they span several slices.
     pub(super) fn slice(&self, range: Range<usize>) -> Bytes {
         assert!(range.end <= self.len(), "{range:?} exceeds the rope");
-        let first_index = self
-            .slices
-            .partition_point(|(end_offset, _)| *end_offset <= range.start);
+        let first_index = self.slices.partition_point(|(end_offset, _)| *end_offset <= range.start);
         let mut joined_bytes = Vec::new();
         for (end_offset, slice) in &self.slices[first_index..] {
             let start_offset = end_offset - slice.len();

@@ -78,22 +78,13 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                     hosted.on_read_ready(*token, *index);
                 }
             }
-            Event::Appended {
-                token: MEMBER_CHANGE_TOKEN,
-                ..
-            }
-            | Event::Rejected {
-                token: Some(MEMBER_CHANGE_TOKEN),
-                ..
-            } => {}
+            Event::Appended { token: MEMBER_CHANGE_TOKEN, .. }
+            | Event::Rejected { token: Some(MEMBER_CHANGE_TOKEN), .. } => {}
             // If a proposal of this incarnation was appended in another epoch, this machine was
             // deposed and re-elected in between.
             Event::Appended { token, epoch, .. } => {
                 if token.0 > self.last_stale_token
-                    && self
-                        .role
-                        .epoch()
-                        .is_some_and(|own_epoch| own_epoch != *epoch)
+                    && self.role.epoch().is_some_and(|own_epoch| own_epoch != *epoch)
                 {
                     self.end_incarnation_and_retry(effects);
                 }
@@ -140,15 +131,13 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     pub(crate) fn change_members(&mut self, membership_index: Index, change: MemberChange) {
         if matches!(self.members(), Some((_, index, true)) if index == membership_index) {
             let (token, changes) = (MEMBER_CHANGE_TOKEN, alloc::vec![change]);
-            self.group_requests
-                .push(Request::ChangeMembers { token, changes });
+            self.group_requests.push(Request::ChangeMembers { token, changes });
         }
     }
 
     fn request_transfer(&mut self, target: Option<NodeId>) {
         let token = TRANSFER_TOKEN;
-        self.group_requests
-            .push(Request::TransferLeadership { token, to: target });
+        self.group_requests.push(Request::TransferLeadership { token, to: target });
     }
 
     /// Ends the current incarnation, or the attempt to begin one.
@@ -158,8 +147,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         // Drop this incarnation's requests. Snapshot requests belong to the machine and are kept.
         let belongs_to_incarnation =
             |request: &Request| matches!(request, Request::Propose { .. } | Request::Read { .. });
-        self.group_requests
-            .retain(|request| !belongs_to_incarnation(request));
+        self.group_requests.retain(|request| !belongs_to_incarnation(request));
     }
 
     /// Like [`Self::end_incarnation`], but schedules a retry if this machine still leads.
@@ -179,15 +167,9 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     /// Proposes a new incarnation.
     fn propose_incarnation(&mut self) {
         self.attempt += 1;
-        self.role = Role::Claiming {
-            epoch: self.epoch,
-            attempt: self.attempt,
-        };
-        let command = Command::Begin {
-            node: self.config.node,
-            boot: self.boot,
-            attempt: self.attempt,
-        };
+        self.role = Role::Claiming { epoch: self.epoch, attempt: self.attempt };
+        let command =
+            Command::Begin { node: self.config.node, boot: self.boot, attempt: self.attempt };
         let mut encoded_command = Vec::new();
         command.encode(&mut encoded_command);
         self.propose(Commands::one(&encoded_command));
@@ -196,8 +178,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     fn propose(&mut self, commands: Commands) {
         self.last_token += 1;
         let token = Some(Token(self.last_token));
-        self.group_requests
-            .push(Request::Propose { token, commands });
+        self.group_requests.push(Request::Propose { token, commands });
     }
 
     /// Applies committed entries.
@@ -272,10 +253,9 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         let incarnation = self.log.incarnation;
         self.record_latest_host(incarnation, host_claim.0);
         let is_own_claim = match &self.role {
-            Role::Claiming {
-                epoch: claimed_epoch,
-                attempt,
-            } => host_claim == (self.config.node, self.boot, *attempt) && *claimed_epoch == epoch,
+            Role::Claiming { epoch: claimed_epoch, attempt } => {
+                host_claim == (self.config.node, self.boot, *attempt) && *claimed_epoch == epoch
+            }
             Role::Idle | Role::Hosting(_) => false,
         };
         if !is_own_claim {
@@ -336,18 +316,14 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             };
             let (committed_position, durable_lsn) =
                 (self.log.current_position(), effects.durable());
-            hosted
-                .proposals
-                .retire_completed(committed_position, durable_lsn);
+            hosted.proposals.retire_completed(committed_position, durable_lsn);
             let had_unproposed_records = hosted.has_unproposed_records();
             let skips_leadership_proof = self.config.skips_leadership_proof;
             let mut requests =
                 hosted.end_batch(now, skips_leadership_proof, &mut self.last_token, effects);
             let incarnation = hosted.incarnation;
             for (timer, delay_range) in hosted.take_timers() {
-                effects
-                    .timers
-                    .push((Timer::Hosted(incarnation, timer), delay_range));
+                effects.timers.push((Timer::Hosted(incarnation, timer), delay_range));
             }
             if hosted.has_unproposed_records() && !had_unproposed_records {
                 effects.set_timer(Timer::Lazy(incarnation), LAZY_PROPOSAL_DELAY);
@@ -384,11 +360,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             && (growth::default_log_bytes_before_rewrite(live_bytes) > 0
                 || self.log.bytes() > live_bytes + super::NEGLIGIBLE_BYTES)
         {
-            if self
-                .log
-                .lsn_at(0)
-                .is_some_and(|oldest_lsn| oldest_lsn < checkpoint_lsn)
-            {
+            if self.log.lsn_at(0).is_some_and(|oldest_lsn| oldest_lsn < checkpoint_lsn) {
                 if self.log.last_lsn >= checkpoint_lsn.max(hosted.next_reclaim_lsn) {
                     (self.bytes_since_reclaim, self.rewritten_bytes) = (0, 0);
                     hosted.handle(now, Input::Reclaim(checkpoint_lsn));

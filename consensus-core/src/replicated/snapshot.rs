@@ -90,10 +90,7 @@ impl IncomingTransfer {
 impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     /// The last entry that the newest snapshot covers.
     pub(super) fn snapshot_index(&self) -> Index {
-        let snapshot_indexes = self
-            .snapshots
-            .iter()
-            .map(|snapshot| snapshot.manifest.index);
+        let snapshot_indexes = self.snapshots.iter().map(|snapshot| snapshot.manifest.index);
         snapshot_indexes.max().unwrap_or(Index::ZERO)
     }
 
@@ -125,16 +122,11 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             coming: Vec::new(),
             size: state.len() as u64,
         });
-        self.store_snapshot(
-            PendingSnapshot::new(manifest, state, FollowUp::ReportTaken),
-            effects,
-        );
+        self.store_snapshot(PendingSnapshot::new(manifest, state, FollowUp::ReportTaken), effects);
     }
 
     fn stored_snapshot(&self, id: SnapshotId) -> Option<&Snapshot> {
-        self.snapshots
-            .iter()
-            .find(|snapshot| snapshot.manifest.id == id)
+        self.snapshots.iter().find(|snapshot| snapshot.manifest.id == id)
     }
 
     /// Sends a snapshot to a replica that needs compacted entries.
@@ -147,9 +139,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         let (peer, id) = (to, manifest.id);
         let mut snapshots = self.snapshots.iter_mut();
         let Some(snapshot) = snapshots.find(|snapshot| snapshot.manifest.id == id) else {
-            return self
-                .group_requests
-                .push(Request::SnapshotFailed { peer, id });
+            return self.group_requests.push(Request::SnapshotFailed { peer, id });
         };
         // The receiver treats the manifest's membership as committed. Only the protocol knows the
         // membership at the snapshot's last index [Ongaro14 §5.1].
@@ -171,9 +161,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     }
 
     fn is_sending(&self, to: NodeId, id: SnapshotId) -> bool {
-        self.outgoing_transfers
-            .get(&to)
-            .is_some_and(|transfer| transfer.id == id)
+        self.outgoing_transfers.get(&to).is_some_and(|transfer| transfer.id == id)
     }
 
     fn send_part(
@@ -206,9 +194,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         offset: u64,
         effects: &mut Effects<Self>,
     ) {
-        let snapshot_bytes = self
-            .stored_snapshot(id)
-            .map_or(0, |snapshot| snapshot.state.len());
+        let snapshot_bytes = self.stored_snapshot(id).map_or(0, |snapshot| snapshot.state.len());
         let transfer = self.outgoing_transfers.get_mut(&to);
         let Some(transfer) = transfer.filter(|transfer| transfer.id == id) else {
             return;
@@ -225,13 +211,9 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         if offset > 0 {
             // Without progress reports, the group would abandon the transfer.
             let (peer, bytes) = (to, offset);
-            self.group_requests
-                .push(Request::SnapshotProgress { peer, id, bytes });
+            self.group_requests.push(Request::SnapshotProgress { peer, id, bytes });
         }
-        match usize::try_from(offset)
-            .ok()
-            .filter(|start_offset| *start_offset < snapshot_bytes)
-        {
+        match usize::try_from(offset).ok().filter(|start_offset| *start_offset < snapshot_bytes) {
             Some(start_offset) => {
                 let end_offset = snapshot_bytes.min(start_offset.saturating_add(part_bytes));
                 self.send_part(to, id, start_offset..end_offset, effects);
@@ -260,8 +242,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         }
         self.outgoing_transfers.remove(&peer);
         // If the snapshot has arrived after all, this report is harmless.
-        self.group_requests
-            .push(Request::SnapshotFailed { peer, id });
+        self.group_requests.push(Request::SnapshotFailed { peer, id });
     }
 
     pub(super) fn on_snapshot_part(
@@ -276,30 +257,17 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         let is_already_covered =
             manifest.index <= self.applied_index || self.is_writing_snapshot(id);
         if part.is_empty() && (is_already_covered || self.stored_snapshot(id).is_some()) {
-            effects.send(
-                from,
-                Message::SnapshotWanted {
-                    id,
-                    at: snapshot_bytes,
-                },
-            );
+            effects.send(from, Message::SnapshotWanted { id, at: snapshot_bytes });
         }
         if is_already_covered {
             return;
         }
         if self.stored_snapshot(id).is_some() {
-            return self
-                .group_requests
-                .push(Request::SnapshotReceived { from, manifest });
+            return self.group_requests.push(Request::SnapshotReceived { from, manifest });
         }
         let is_other_snapshot =
             |incoming_transfer: &IncomingTransfer| incoming_transfer.manifest.id != id;
-        if offset == 0
-            && self
-                .incoming_transfer
-                .as_ref()
-                .is_none_or(is_other_snapshot)
-        {
+        if offset == 0 && self.incoming_transfer.as_ref().is_none_or(is_other_snapshot) {
             self.incoming_transfer = Some(IncomingTransfer::new(manifest));
         }
         let Some(incoming_transfer) = self
@@ -309,10 +277,8 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         else {
             return;
         };
-        let (was_accepted, received_bytes) = (
-            incoming_transfer.append_part(offset, part),
-            incoming_transfer.received_bytes(),
-        );
+        let (was_accepted, received_bytes) =
+            (incoming_transfer.append_part(offset, part), incoming_transfer.received_bytes());
         if received_bytes == incoming_transfer.manifest.size
             && let Some(IncomingTransfer { manifest, state }) = self.incoming_transfer.take()
         {
@@ -323,33 +289,20 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                 return;
             }
             let follow_up = FollowUp::ReportReceived(from);
-            self.store_snapshot(
-                PendingSnapshot::new(manifest, state.into(), follow_up),
-                effects,
-            );
+            self.store_snapshot(PendingSnapshot::new(manifest, state.into(), follow_up), effects);
         } else if was_accepted || offset == 0 {
             // Respond to a duplicate part only once, or all later parts would be duplicated too. A
             // restarted transfer resumes after the bytes that have already arrived.
-            effects.send(
-                from,
-                Message::SnapshotWanted {
-                    id,
-                    at: received_bytes,
-                },
-            );
+            effects.send(from, Message::SnapshotWanted { id, at: received_bytes });
         }
     }
 
     /// Replaces this replica's copy of the hosted node's records with a snapshot.
     pub(super) fn restore(&mut self, manifest: &Manifest, effects: &mut Effects<Self>) {
-        let stored_state = self
-            .stored_snapshot(manifest.id)
-            .map(|snapshot| snapshot.state.to_bytes());
+        let stored_state =
+            self.stored_snapshot(manifest.id).map(|snapshot| snapshot.state.to_bytes());
         let Some(Ok(log)) = stored_state.map(Log::decode) else {
-            panic!(
-                "the log depends on snapshot {:?}, whose record must precede it",
-                manifest.id
-            );
+            panic!("the log depends on snapshot {:?}, whose record must precede it", manifest.id);
         };
         (self.log, self.bytes_since_snapshot) = (log, 0);
         self.snapshot_points.clear();
@@ -383,10 +336,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
 
     /// Rewrites the snapshots whose records precede `before_lsn`.
     pub(super) fn reclaim_snapshots(&mut self, before_lsn: Lsn, effects: &mut Effects<Self>) {
-        let old_snapshots = self
-            .snapshots
-            .iter()
-            .filter(|snapshot| snapshot.lsn < before_lsn);
+        let old_snapshots = self.snapshots.iter().filter(|snapshot| snapshot.lsn < before_lsn);
         let old_snapshots =
             old_snapshots.filter(|snapshot| !self.is_writing_snapshot(snapshot.manifest.id));
         let to_rewrite = |snapshot: &Snapshot| {

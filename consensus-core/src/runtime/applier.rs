@@ -84,8 +84,7 @@ impl<A: Algorithm> ServiceRunner<A> {
     /// reports from the snapshot keeper.
     pub(super) fn take_calls(&mut self) -> bool {
         if self.queued_calls.is_empty() {
-            self.calls
-                .take_queued(&mut self.queued_calls, &mut self.abandoned_calls);
+            self.calls.take_queued(&mut self.queued_calls, &mut self.abandoned_calls);
         }
         !self.queued_calls.is_empty()
             || !self.abandoned_calls.is_empty()
@@ -273,8 +272,7 @@ impl<A: Algorithm> ServiceRunner<A> {
     #[cold]
     fn reject(&mut self, id: CallId, refusal: Refusal) {
         let mut responses = alloc::vec![(id, Answer::Refused(refusal))];
-        self.calls
-            .deliver_responses(&mut responses, &mut self.wakers, drop);
+        self.calls.deliver_responses(&mut responses, &mut self.wakers, drop);
     }
 
     /// Passes `events` to the service. `is_stopping` is called before each event, and the remaining
@@ -286,19 +284,15 @@ impl<A: Algorithm> ServiceRunner<A> {
         is_stopping: impl Fn() -> bool,
     ) {
         self.counters.events.add(events.len() as u64);
-        let delivery_result = catch_unwind(AssertUnwindSafe(|| {
-            self.deliver_events(now, events, is_stopping)
-        }));
+        let delivery_result =
+            catch_unwind(AssertUnwindSafe(|| self.deliver_events(now, events, is_stopping)));
         if let Err(panic) = delivery_result {
             // A panic outside application code is a bug in this crate, so propagate it.
             let Some(entry) = self.service.applying() else {
                 resume_unwind(panic);
             };
             let reason = with_remedy(panic_message(&*panic));
-            self.failure = Some(ServiceFailure::Unreported(NodeError::Apply {
-                entry,
-                reason,
-            }));
+            self.failure = Some(ServiceFailure::Unreported(NodeError::Apply { entry, reason }));
             self.outbox = Outbox::default();
         }
         self.publish_membership();
@@ -351,10 +345,7 @@ impl<A: Algorithm> ServiceRunner<A> {
     pub(super) fn next_wake(&self) -> Option<Time> {
         let commit_delay_end = self.calls.commit_delay_end();
         let commit_delay_end = commit_delay_end.map(|end_instant| self.clock.time_of(end_instant));
-        [self.service.next_wake(), commit_delay_end]
-            .into_iter()
-            .flatten()
-            .min()
+        [self.service.next_wake(), commit_delay_end].into_iter().flatten().min()
     }
 
     /// The service's own next wake-up.
@@ -364,11 +355,7 @@ impl<A: Algorithm> ServiceRunner<A> {
 
     /// Wakes the service if its wake-up time has been reached.
     pub(super) fn wake(&mut self, now: Time) {
-        if self
-            .service
-            .next_wake()
-            .is_some_and(|deadline| deadline <= now)
-        {
+        if self.service.next_wake().is_some_and(|deadline| deadline <= now) {
             self.service.wake(now, &mut self.outbox);
             // A shard may have finished a checkpoint.
             self.publish_compaction();
@@ -399,9 +386,7 @@ impl<A: Algorithm> ServiceRunner<A> {
             if let Some(accepted_at) = completion.accepted_at {
                 let now = *now.get_or_insert_with(|| clock.now());
                 counters.total_count.add(1);
-                counters
-                    .total_ns
-                    .add_duration(now.since(clock.time_of(accepted_at)));
+                counters.total_ns.add_duration(now.since(clock.time_of(accepted_at)));
             }
         };
         let responses = &mut self.outbox.answers;
@@ -412,8 +397,7 @@ impl<A: Algorithm> ServiceRunner<A> {
             0 => {}
             busy_count => counters.refused_busy.add_shared(busy_count as u64),
         }
-        self.calls
-            .deliver_responses(responses, &mut self.wakers, on_completed);
+        self.calls.deliver_responses(responses, &mut self.wakers, on_completed);
         self.counters.calls_open.set(self.open_call_count as u64);
     }
 }
@@ -437,19 +421,10 @@ fn submit_snapshot_order(
 ) -> Result<Option<SnapshotReport>, String> {
     Ok(match (order, snapshots) {
         (SnapshotOrder::Keep { manifest, chunks }, Some(snapshots)) => {
-            snapshots
-                .keeper
-                .keep(manifest, budget.track_snapshot(chunks));
+            snapshots.keeper.keep(manifest, budget.track_snapshot(chunks));
             None
         }
-        (
-            SnapshotOrder::Send {
-                to,
-                epoch,
-                manifest,
-            },
-            Some(snapshots),
-        ) => {
+        (SnapshotOrder::Send { to, epoch, manifest }, Some(snapshots)) => {
             snapshots.keeper.send(to, epoch, manifest);
             None
         }
@@ -459,10 +434,9 @@ fn submit_snapshot_order(
             Some(SnapshotReport::Opened { manifest, chunks })
         }
         (SnapshotOrder::Keep { manifest, .. }, None) => Some(SnapshotReport::NotKept(manifest.id)),
-        (SnapshotOrder::Send { to, manifest, .. }, None) => Some(SnapshotReport::Failed {
-            peer: to,
-            id: manifest.id,
-        }),
+        (SnapshotOrder::Send { to, manifest, .. }, None) => {
+            Some(SnapshotReport::Failed { peer: to, id: manifest.id })
+        }
         (SnapshotOrder::Open { .. }, None) => return Err("this node has no snapshot store".into()),
     })
 }
@@ -485,10 +459,7 @@ fn panic_message(panic: &(dyn Any + Send)) -> String {
 /// the message.
 fn with_remedy(mut reason: String) -> String {
     let tokio_messages = ["from within a runtime", "blocking is not allowed"];
-    if tokio_messages
-        .iter()
-        .any(|tokio_message| reason.contains(tokio_message))
-    {
+    if tokio_messages.iter().any(|tokio_message| reason.contains(tokio_message)) {
         reason.push_str(" In `apply`, call it inside `tokio::task::block_in_place`");
     }
     reason

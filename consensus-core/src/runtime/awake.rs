@@ -70,10 +70,7 @@ impl AwakeRegistration {
         let other_awake_count = self.awake_groups.0.load(Relaxed) - usize::from(self.is_awake);
         let (updated_at, previous_delay) = self.last_estimate;
         let decayed_delay = previous_delay.saturating_sub(now.since(updated_at) / 4);
-        self.last_estimate = (
-            now,
-            AwakeGroups::queue_of(other_awake_count).max(decayed_delay),
-        );
+        self.last_estimate = (now, AwakeGroups::queue_of(other_awake_count).max(decayed_delay));
         self.last_estimate.1
     }
 }
@@ -95,10 +92,7 @@ mod tests {
         let at_second = |seconds| Time::ZERO + Duration::from_secs(seconds);
         other_group.set_awake(true);
         assert_eq!(
-            (
-                first_group.queueing_delay(at_second(0)),
-                other_group.queueing_delay(at_second(0))
-            ),
+            (first_group.queueing_delay(at_second(0)), other_group.queueing_delay(at_second(0))),
             (DELAY_PER_GROUP, DELAY_PER_GROUP)
         );
         other_group.set_awake(false);
@@ -109,10 +103,7 @@ mod tests {
             "not immediately"
         );
         assert_eq!(
-            (
-                first_group.queueing_delay(at_second(1)),
-                other_group.queueing_delay(at_second(1))
-            ),
+            (first_group.queueing_delay(at_second(1)), other_group.queueing_delay(at_second(1))),
             (Duration::ZERO, DELAY_PER_GROUP)
         );
         other_group.set_awake(true);

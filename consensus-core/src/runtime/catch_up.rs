@@ -48,10 +48,8 @@ struct LogLag {
 
 impl LogLag {
     fn measure(&mut self, now: Time, applied_index: Option<Index>) -> Option<Lag> {
-        let (local_index, leader_commit) = (
-            applied_index.unwrap_or(self.commit_indexes.0),
-            self.commit_indexes.1,
-        );
+        let (local_index, leader_commit) =
+            (applied_index.unwrap_or(self.commit_indexes.0), self.commit_indexes.1);
         if leader_commit.is_some_and(|leader_commit| local_index >= leader_commit) {
             (self.target, self.is_caught_up) = (None, true);
             return None;
@@ -66,9 +64,8 @@ impl LogLag {
             self.is_caught_up |= target_age <= CAUGHT_UP_LAG_MAX && self.met_previous_target;
             self.met_previous_target = target_age <= CAUGHT_UP_LAG_MAX;
         }
-        let lag = leader_commit.map_or(Lag::Unknown, |leader_commit| {
-            Lag::Entries(leader_commit.0 - local_index.0)
-        });
+        let lag = leader_commit
+            .map_or(Lag::Unknown, |leader_commit| Lag::Entries(leader_commit.0 - local_index.0));
         (!self.is_caught_up).then_some(lag)
     }
 }
@@ -77,8 +74,7 @@ impl LagTracker {
     /// Sets the commit indexes of all logs. `uses_applied_index`: entries must also be applied.
     pub(super) fn update(&mut self, commit_indexes: &[CommitIndexes], uses_applied_index: bool) {
         self.uses_applied_index = uses_applied_index && commit_indexes.len() == 1;
-        self.log_lags
-            .resize_with(commit_indexes.len(), LogLag::default);
+        self.log_lags.resize_with(commit_indexes.len(), LogLag::default);
         for (log_lag, commit_indexes) in self.log_lags.iter_mut().zip(commit_indexes) {
             log_lag.commit_indexes = *commit_indexes;
         }
@@ -92,10 +88,7 @@ impl LagTracker {
     /// The lag of the first log that is behind. Call it after each update.
     pub(super) fn measure(&mut self, now: Time, applied_index: Index) -> Option<Lag> {
         let applied_index = self.uses_applied_index.then_some(applied_index);
-        let lags = self
-            .log_lags
-            .iter_mut()
-            .map(|log_lag| log_lag.measure(now, applied_index));
+        let lags = self.log_lags.iter_mut().map(|log_lag| log_lag.measure(now, applied_index));
         lags.fold(None, Option::or)
     }
 
@@ -126,10 +119,7 @@ mod tests {
         assert_eq!(measure_lag(tracker, 0, 0, None), Some(Lag::Unknown));
         assert_eq!(measure_lag(tracker, 0, 0, Some(1)), Some(Lag::Entries(1)));
         for tick in 1..200 {
-            assert_eq!(
-                measure_lag(tracker, tick, tick, Some(200)),
-                Some(Lag::Entries(200 - tick))
-            );
+            assert_eq!(measure_lag(tracker, tick, tick, Some(200)), Some(Lag::Entries(200 - tick)));
         }
         assert_eq!(measure_lag(tracker, 200, 200, Some(200)), None);
     }
@@ -145,29 +135,18 @@ mod tests {
             }
             let is_caught_up =
                 measure_lag(tracker, tick, applied_index, Some(1000 * tick)).is_none();
-            if state_changes
-                .last()
-                .is_none_or(|(_, was_caught_up)| *was_caught_up != is_caught_up)
+            if state_changes.last().is_none_or(|(_, was_caught_up)| *was_caught_up != is_caught_up)
             {
                 state_changes.push((tick, is_caught_up));
             }
         }
-        assert_eq!(
-            state_changes,
-            [(1, false), (3, true), (130, false), (152, true)]
-        );
+        assert_eq!(state_changes, [(1, false), (3, true), (130, false), (152, true)]);
     }
 
     #[test]
     fn one_lagging_shard_makes_the_node_lag() {
         let mut tracker = LagTracker::default();
-        tracker.update(
-            &[(Index(5), Some(Index(5))), (Index(2), Some(Index(9)))],
-            false,
-        );
-        assert_eq!(
-            tracker.measure(Time::ZERO, Index::ZERO),
-            Some(Lag::Entries(7))
-        );
+        tracker.update(&[(Index(5), Some(Index(5))), (Index(2), Some(Index(9)))], false);
+        assert_eq!(tracker.measure(Time::ZERO, Index::ZERO), Some(Lag::Entries(7)));
     }
 }

@@ -41,9 +41,7 @@ impl Clock {
                 Self::with_suspend_source(|_| Duration::ZERO)
             }
             Some(_) => Self::with_suspend_source(|_| {
-                platform::simulated()
-                    .map(|process| process.suspended())
-                    .unwrap_or_default()
+                platform::simulated().map(|process| process.suspended()).unwrap_or_default()
             }),
             None => Self::with_suspend_source(total_suspended_time),
         }
@@ -109,13 +107,10 @@ fn total_suspended_time(freshness: Freshness) -> Duration {
     {
         // This is rare. Errors are always negative, so the largest of several samples is the most
         // accurate.
-        let largest_sample_nanos = (0..16)
-            .map(|_| measure_suspended_nanos())
-            .max()
-            .unwrap_or_default();
-        cached_nanos = CACHED_NANOS
-            .fetch_max(largest_sample_nanos, Relaxed)
-            .max(largest_sample_nanos);
+        let largest_sample_nanos =
+            (0..16).map(|_| measure_suspended_nanos()).max().unwrap_or_default();
+        cached_nanos =
+            CACHED_NANOS.fetch_max(largest_sample_nanos, Relaxed).max(largest_sample_nanos);
     }
     Duration::from_nanos(cached_nanos)
 }
@@ -186,13 +181,7 @@ mod tests {
         SUSPENDED_MILLIS.fetch_add(3_600_000, Relaxed);
         assert_eq!(clock.now(), start_time + hour);
         let one_second = Duration::from_secs(1);
-        assert_eq!(
-            clock.instant_of(start_time + hour + one_second),
-            Instant::now() + one_second
-        );
-        assert_eq!(
-            clock.time_of(Instant::now() + one_second),
-            start_time + hour + one_second
-        );
+        assert_eq!(clock.instant_of(start_time + hour + one_second), Instant::now() + one_second);
+        assert_eq!(clock.time_of(Instant::now() + one_second), start_time + hour + one_second);
     }
 }

@@ -58,9 +58,7 @@ async fn close_on_a_thread(value: Box<dyn Send>) -> bool {
             let _runtime = runtime.enter();
             drop_slot_value(&shared_slot);
         };
-        let spawn_result = thread::Builder::new()
-            .name("closing".into())
-            .spawn(thread_main);
+        let spawn_result = thread::Builder::new().name("closing".into()).spawn(thread_main);
         if spawn_result.is_err() {
             // The operating system cannot create another thread, so drop the value here.
             drop_slot_value(&slot);

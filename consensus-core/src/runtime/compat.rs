@@ -34,10 +34,7 @@ pub fn start_resting<A: Runnable, T: Transport<A::Message>>(
     snapshots: Option<Snapshots>,
     idle_heartbeats: u8,
 ) -> Result<Running<A>, NodeError> {
-    let context = Context {
-        rests_after: Some(idle_heartbeats),
-        ..Context::default()
-    };
+    let context = Context { rests_after: Some(idle_heartbeats), ..Context::default() };
     start_on(parts, service, snapshots, &context)
 }
 

@@ -31,18 +31,13 @@ impl Distances {
     #[must_use]
     pub fn new(one_way_latency: Duration) -> Self {
         let link_latencies = SortedMap::new();
-        Self(Arc::new(Mutex::new(Latencies {
-            default_latency: one_way_latency,
-            link_latencies,
-        })))
+        Self(Arc::new(Mutex::new(Latencies { default_latency: one_way_latency, link_latencies })))
     }
 
     /// Sets the latency between `a` and `b` in both directions. `None` cuts the link.
     pub fn set(&self, a: NodeId, b: NodeId, one_way_latency: Option<Duration>) {
         let mut latencies = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        latencies
-            .link_latencies
-            .insert((a.min(b), a.max(b)), one_way_latency);
+        latencies.link_latencies.insert((a.min(b), a.max(b)), one_way_latency);
     }
 
     fn latency_between(&self, a: NodeId, b: NodeId) -> Option<Duration> {
@@ -75,11 +70,7 @@ impl<M: Wire + Send + 'static> LatencyTransport<M> {
             });
             (*peer, in_flight_tx)
         });
-        Self {
-            node,
-            latency_table: latency_table.clone(),
-            peers: peers.collect(),
-        }
+        Self { node, latency_table: latency_table.clone(), peers: peers.collect() }
     }
 }
 
@@ -97,10 +88,7 @@ impl<M: Wire + Send + 'static> Transport<M> for LatencyTransport<M> {
     fn flush(&mut self) {}
 
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {
-        let open_links = self
-            .peers
-            .iter()
-            .filter(|(_, link_sender)| !link_sender.is_closed());
+        let open_links = self.peers.iter().filter(|(_, link_sender)| !link_sender.is_closed());
         let round_trips = open_links.filter_map(|(peer, _)| {
             let latency = self.latency_table.latency_between(self.node, *peer)?;
             Some((*peer, latency * 2))
@@ -123,15 +111,10 @@ pub fn distant_cluster<A: Runnable>(
     options: &Options,
     latency_table: &Distances,
 ) -> Result<Vec<Running<A>>, NodeError> {
-    let options = Options {
-        idle_poll: Duration::ZERO,
-        ..options.clone()
-    };
+    let options = Options { idle_poll: Duration::ZERO, ..options.clone() };
     let parts = parts::<A>(node_count, protocol_options, &options);
-    let inboxes: Vec<_> = parts
-        .iter()
-        .map(|node_parts| (node_parts.node, node_parts.inbox.clone()))
-        .collect();
+    let inboxes: Vec<_> =
+        parts.iter().map(|node_parts| (node_parts.node, node_parts.inbox.clone())).collect();
     let running_nodes = parts.into_iter().map(|node_parts| {
         start::<A, _>(NodeParts {
             transport: LatencyTransport::new(node_parts.node, latency_table, &inboxes),

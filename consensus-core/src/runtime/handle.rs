@@ -145,12 +145,7 @@ impl Handle {
     /// is queued like a [`call`](Self::call), but even if the queue is full. A leadership transfer
     /// is accepted even on a full disk.
     pub fn manage(&self, request: Manage) -> Reply {
-        self.submit(
-            ClientId(0),
-            Sequence(0),
-            Bytes::new(),
-            Some(Box::new(request)),
-        )
+        self.submit(ClientId(0), Sequence(0), Bytes::new(), Some(Box::new(request)))
     }
 
     fn submit(
@@ -175,28 +170,16 @@ impl Handle {
         }
         queue.body_bytes = queued_bytes;
         queue.submitted_count += 1;
-        let accepted_at = queue
-            .submitted_count
-            .is_multiple_of(CALLS_PER_LATENCY_SAMPLE)
-            .then(Instant::now);
+        let accepted_at =
+            queue.submitted_count.is_multiple_of(CALLS_PER_LATENCY_SAMPLE).then(Instant::now);
         let id = queue.pending_calls.register(accepted_at);
-        let call = Call {
-            id,
-            client,
-            sequence,
-            body,
-        };
+        let call = Call { id, client, sequence, body };
         let was_queue_empty = queue.calls.is_empty();
         // An operator's request overtakes most queued calls, because it may be the remedy for an
         // overload.
-        let priority_position = manage_request
-            .as_ref()
-            .map(|_| queue.calls.len().min(FULL_BATCH_CALL_COUNT));
-        let queued_call = QueuedCall {
-            call,
-            manage_request,
-            accepted_at,
-        };
+        let priority_position =
+            manage_request.as_ref().map(|_| queue.calls.len().min(FULL_BATCH_CALL_COUNT));
+        let queued_call = QueuedCall { call, manage_request, accepted_at };
         match priority_position {
             Some(priority_position) => queue.calls.insert(priority_position, queued_call),
             None => queue.calls.push_back(queued_call),
@@ -264,10 +247,7 @@ impl Calls {
     ) {
         debug_assert!(calls.is_empty(), "calls taken before are still there");
         let mut queue = lock(&self.queue);
-        if queue
-            .delayed_until
-            .is_some_and(|delayed_until| Instant::now() < delayed_until)
-        {
+        if queue.delayed_until.is_some_and(|delayed_until| Instant::now() < delayed_until) {
             return;
         }
         queue.delayed_until = None;
@@ -318,10 +298,7 @@ impl Calls {
     pub(super) fn complete_all(&self, unhandled_calls: VecDeque<QueuedCall>) {
         self.stop_and_reject(unhandled_calls);
         let open_call_ids = lock(&self.queue).pending_calls.waiting_calls();
-        let mut responses = open_call_ids
-            .into_iter()
-            .map(|id| (id, Answer::Unknown))
-            .collect();
+        let mut responses = open_call_ids.into_iter().map(|id| (id, Answer::Unknown)).collect();
         self.deliver_responses(&mut responses, &mut Vec::new(), drop);
     }
 

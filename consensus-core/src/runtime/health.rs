@@ -67,10 +67,7 @@ impl LeaderChange {
                 "this node is no longer the leader: a disk write has been pending for {pending_write_age:?}"
             );
         }
-        let epoch = self
-            .epoch
-            .map(|epoch| epoch.to_string())
-            .unwrap_or_default();
+        let epoch = self.epoch.map(|epoch| epoch.to_string()).unwrap_or_default();
         match self.leader {
             Some(leader) if leader == local_node => {
                 let connected_peers = round_trips();
@@ -155,9 +152,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 epoch: self.protocol.view().map(|view| view.epoch),
                 pending_write_age: self.pending_write_age(now),
             };
-            change.log(&self.housekeeping, &|| {
-                self.outbound.transport.round_trips()
-            });
+            change.log(&self.housekeeping, &|| self.outbound.transport.round_trips());
         }
     }
 
@@ -173,10 +168,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let is_leader = self.protocol.leader() == Some(self.outbound.node);
         let is_hung = is_leader && busy_duration >= SERVICE_HANG_THRESHOLD;
         if is_hung && !self.housekeeping.is_service_hung {
-            let (group, applied_index) = (
-                self.record_writer.reports.group(),
-                self.counters.applied.get(),
-            );
+            let (group, applied_index) =
+                (self.record_writer.reports.group(), self.counters.applied.get());
             log_hung_service(group, applied_index, busy_duration, channel.lacks_thread());
         }
         self.housekeeping.is_service_hung = is_hung;

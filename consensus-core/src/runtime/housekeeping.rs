@@ -95,10 +95,7 @@ impl Housekeeping {
     }
 
     pub(super) fn is_due(&self, now: Time, appended_bytes: u64, leader: Option<NodeId>) -> bool {
-        let check_interval_bytes = self
-            .space
-            .check_interval_bytes
-            .unwrap_or(RECLAIM_CHECK_BYTES);
+        let check_interval_bytes = self.space.check_interval_bytes.unwrap_or(RECLAIM_CHECK_BYTES);
         appended_bytes >= self.appended_bytes + check_interval_bytes.min(RECLAIM_CHECK_BYTES)
             || leader != self.leader
             || self.next_due().is_some_and(|due_at| due_at <= now)
@@ -117,10 +114,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         housekeeping.leader = self.protocol.leader();
         housekeeping.last_leader = housekeeping.leader.or(housekeeping.last_leader);
         let schedules_rewrites = self.schedules_rewrites();
-        let reclaim_request = self
-            .record_writer
-            .disk
-            .reclaim(self.record_writer.reports.group());
+        let reclaim_request = self.record_writer.disk.reclaim(self.record_writer.reports.group());
         match reclaim_request {
             Some(before_lsn) if !schedules_rewrites => self.shorten_log(now, before_lsn),
             // In a shared log, other groups may make the next snapshot due a moment later, so the
@@ -172,8 +166,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     /// Asks the protocol to release the records before `before_lsn`.
     pub(super) fn shorten_log(&mut self, now: Time, before_lsn: Lsn) {
         let covers_all_records = before_lsn > self.effects.last();
-        self.protocol
-            .handle(now, Input::Reclaim(before_lsn), &mut self.effects);
+        self.protocol.handle(now, Input::Reclaim(before_lsn), &mut self.effects);
         let Some(reports) = &self.snapshot_reports else {
             return;
         };
@@ -191,14 +184,10 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         // larger than the log, a snapshot would write more than it frees.
         let disk = &self.record_writer.disk;
         let is_snapshot_worthwhile = disk.is_shared()
-            || disk
-                .length()
-                .is_none_or(|log_bytes| log_bytes > reports.snapshot_bytes());
+            || disk.length().is_none_or(|log_bytes| log_bytes > reports.snapshot_bytes());
         let is_snapshot_due = is_snapshot_worthwhile
             && (covers_all_records
-                || self
-                    .housekeeping
-                    .is_quiet(now, self.record_writer.submitted_bytes));
+                || self.housekeeping.is_quiet(now, self.record_writer.submitted_bytes));
         // A service that does not report the size of its next snapshot has no room kept for it. Take
         // that snapshot early: at worst it is as large as the last one plus the whole log.
         let needed_bytes = reports.snapshot_bytes() + disk.length().unwrap_or(0);

@@ -29,11 +29,7 @@ impl<M> Peers<M> {
     {
         let other_inboxes = inboxes.into_iter().filter(|(peer, _)| *peer != node);
         let peers = other_inboxes
-            .map(|(node, inbox)| Peer {
-                node,
-                inbox: inbox.clone(),
-                batch_messages: Vec::new(),
-            })
+            .map(|(node, inbox)| Peer { node, inbox: inbox.clone(), batch_messages: Vec::new() })
             .collect();
         Self { node, peers }
     }
@@ -71,10 +67,7 @@ pub fn cluster<A: Runnable>(
     protocol_options: &A::Options,
     options: &Options,
 ) -> Result<Vec<Running<A>>, NodeError> {
-    let options = Options {
-        idle_poll: Duration::ZERO,
-        ..options.clone()
-    };
+    let options = Options { idle_poll: Duration::ZERO, ..options.clone() };
     let parts = parts(node_count, protocol_options, &options);
     parts.into_iter().map(super::start).collect()
 }

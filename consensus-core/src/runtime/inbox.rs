@@ -59,10 +59,7 @@ struct Lane<M> {
 
 impl<M> Default for Lane<M> {
     fn default() -> Self {
-        Self {
-            messages: VecDeque::new(),
-            bytes: 0,
-        }
+        Self { messages: VecDeque::new(), bytes: 0 }
     }
 }
 

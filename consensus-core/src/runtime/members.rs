@@ -200,11 +200,7 @@ pub trait Management: Sync {
             let time_left = move || time_limit.saturating_sub(requested_at.elapsed());
             // Do not retry without a named target: a pending election may still move leadership,
             // and a retry could move it back.
-            let mut retries_left = if to.is_some() {
-                TRANSFER_ATTEMPTS_MAX - 1
-            } else {
-                0
-            };
+            let mut retries_left = if to.is_some() { TRANSFER_ATTEMPTS_MAX - 1 } else { 0 };
             loop {
                 let started_at = Instant::now();
                 let reply = self.manage(Manage::Transfer(to), time_left());
@@ -309,16 +305,10 @@ mod tests {
             final_result(&[lost_response, lost_response, Err(NotLeader(None)), success]).await,
             success
         );
-        assert_eq!(
-            final_result(&[lost_response, Err(Impossible)]).await,
-            Err(Impossible)
-        );
+        assert_eq!(final_result(&[lost_response, Err(Impossible)]).await, Err(Impossible));
         assert_eq!(final_result(&[lost_response]).await, lost_response);
         let rejection = Err(ManageError::Refused(Refusal::Unmanaged));
-        assert_eq!(
-            final_result(&[lost_response, rejection, success]).await,
-            lost_response
-        );
+        assert_eq!(final_result(&[lost_response, rejection, success]).await, lost_response);
         let no_leader = Err(NotLeader(None));
         assert_eq!(final_result(&[no_leader, success]).await, no_leader);
     }
@@ -351,10 +341,7 @@ mod tests {
         };
         let transfer_failure = Err(ManageError::TransferFailed);
         assert_eq!(transfer(3, Some(NodeId(2))).await, Ok(NodeId(2)));
-        assert_eq!(
-            transfer(TRANSFER_ATTEMPTS_MAX, Some(NodeId(2))).await,
-            transfer_failure
-        );
+        assert_eq!(transfer(TRANSFER_ATTEMPTS_MAX, Some(NodeId(2))).await, transfer_failure);
         assert_eq!(transfer(1, None).await, transfer_failure);
     }
 
@@ -363,11 +350,7 @@ mod tests {
         let group = FlakyGroup(Mutex::new(1));
         let result = group.transfer_leadership(Some(NodeId(2)), Duration::MAX);
         assert_eq!(result.await, Ok(NodeId(2)));
-        let member = Member {
-            node: NodeId(2),
-            disk: DiskId(7),
-            context: Bytes::new(),
-        };
+        let member = Member { node: NodeId(2), disk: DiskId(7), context: Bytes::new() };
         let readmit_result = group.readmit(member, Duration::MAX).await;
         assert_eq!(readmit_result, Err(ManageError::Impossible));
     }

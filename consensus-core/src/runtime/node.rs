@@ -207,10 +207,8 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
     let records = context.records.unwrap_or(&recovered_records);
     let (mut protocol, last_lsn) =
         recover::<A>(config, parts.boot, records, entry_reader.bytes_max())?;
-    let (durable_lsn, log_memory_limit) = (
-        parts.durable.max(last_lsn.unwrap_or_default()),
-        entry_reader.memory_limit.clone(),
-    );
+    let (durable_lsn, log_memory_limit) =
+        (parts.durable.max(last_lsn.unwrap_or_default()), entry_reader.memory_limit.clone());
     if let Some(idle_heartbeats) = context.rests_after {
         protocol.may_rest(idle_heartbeats);
     }
@@ -222,10 +220,7 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
     let options = parts.options;
     let wakeups = Arc::clone(parts.reports.wakeups());
     let counters = Arc::<Counters>::default();
-    counters
-        .waits
-        .clock_and_reports
-        .get_or_init(|| (clock, parts.reports.clone()));
+    counters.waits.clock_and_reports.get_or_init(|| (clock, parts.reports.clone()));
     let (is_stopping, should_resign) = <(Arc<AtomicBool>, Arc<AtomicBool>)>::default();
     let (status_tx, status_rx) = watch::channel(Status::default());
     let (leader_tx, leader_rx) = watch::channel((Epoch::ZERO, None));
@@ -253,12 +248,9 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         TimeoutUpdater::new::<A>(&parts.protocol, parts.members.clone(), node);
     let mut timeout_scaler =
         TimeoutScaler::new(configured_timeouts, parts.members, membership_rx.clone());
-    timeout_scaler.awake_registration = awake_groups
-        .filter(|_| A::CONTRACT == Contract::ReplicatedLog)
-        .map(AwakeGroups::register);
-    let snapshot_reports = snapshots
-        .as_ref()
-        .map(|snapshots| snapshots.reports.clone());
+    timeout_scaler.awake_registration =
+        awake_groups.filter(|_| A::CONTRACT == Contract::ReplicatedLog).map(AwakeGroups::register);
+    let snapshot_reports = snapshots.as_ref().map(|snapshots| snapshots.reports.clone());
     let service_runner = ServiceRunner::new(
         (service, snapshots),
         membership_tx,
@@ -272,10 +264,7 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         Placement::Apart => {
             let channel = Arc::new(ServiceChannel::new(Arc::clone(&wakeups), service_wakeups));
             let (task_channel, events_limit) = (Arc::clone(&channel), options.events_waiting);
-            let worker_permit = awake_groups
-                .is_none()
-                .then(WorkerPermit::try_acquire)
-                .flatten();
+            let worker_permit = awake_groups.is_none().then(WorkerPermit::try_acquire).flatten();
             let task = match worker_permit {
                 Some(worker_permit) => spawn(async move {
                     let _permit = worker_permit;
@@ -560,9 +549,7 @@ impl Watch {
     /// changed.
     #[must_use]
     pub fn timeouts(&self) -> Option<Timeouts> {
-        self.timeouts
-            .as_ref()
-            .map(|timeouts_rx| *timeouts_rx.borrow())
+        self.timeouts.as_ref().map(|timeouts_rx| *timeouts_rx.borrow())
     }
 
     /// The status last published.

@@ -62,9 +62,7 @@ impl Options {
     pub(super) fn invalid_option(&self, has_peers: bool) -> Option<String> {
         let option_name = match self {
             Self { batch: 0, .. } => "batch",
-            Self {
-                inbox_messages: 0, ..
-            } if has_peers => "inbox_messages",
+            Self { inbox_messages: 0, .. } if has_peers => "inbox_messages",
             _ => return None,
         };
         Some(alloc::format!(

@@ -56,9 +56,7 @@ impl<M, T: Transport<M>, E> Outbound<M, T, E> {
     /// Whether the next [`flush`](Self::flush) sends anything.
     pub(super) fn needs_flush(&self, now: Time) -> bool {
         self.flush_state.has_urgent_messages
-            || self
-                .flush_deadline()
-                .is_some_and(|deadline| deadline <= now)
+            || self.flush_deadline().is_some_and(|deadline| deadline <= now)
     }
 
     /// When the delayed messages must be sent.
@@ -75,10 +73,7 @@ impl<M, T: Transport<M>, E> Outbound<M, T, E> {
                 self.transport.send(to, message);
             }
             self.transport.flush();
-            (
-                self.flush_state.has_urgent_messages,
-                self.flush_state.deadline,
-            ) = (false, None);
+            (self.flush_state.has_urgent_messages, self.flush_state.deadline) = (false, None);
         } else if !self.flush_state.deferred_messages.is_empty()
             && self.flush_state.deadline.is_none()
         {
@@ -88,10 +83,8 @@ impl<M, T: Transport<M>, E> Outbound<M, T, E> {
 
     /// Sends the delayed messages to `to` ahead of `urgent_message`, unless it supersedes them.
     fn send_deferred(&mut self, to: NodeId, urgent_message: &M) {
-        for (_, message) in self
-            .flush_state
-            .deferred_messages
-            .extract_if(.., |(node, _)| *node == to)
+        for (_, message) in
+            self.flush_state.deferred_messages.extract_if(.., |(node, _)| *node == to)
         {
             if !(self.flush_state.supersedes)(urgent_message, &message) {
                 self.sent_count += 1;
@@ -209,10 +202,7 @@ mod tests {
         outbound.flush(Time::ZERO);
         let vote = || Message::Vote { round: 9 };
         let expected_packet = vec![vote(), vote(), Message::Announce { round: 4 }];
-        assert_eq!(
-            (outbound.transport.1, outbound.sent_count),
-            (vec![expected_packet], 3)
-        );
+        assert_eq!((outbound.transport.1, outbound.sent_count), (vec![expected_packet], 3));
     }
 
     #[test]
@@ -229,10 +219,7 @@ mod tests {
         outbound.message(NodeId(2), Message::Vote { round: 2 });
         outbound.flush(start);
         let messages = vec![Message::Announce { round: 1 }, Message::Vote { round: 2 }];
-        assert_eq!(
-            (&outbound.transport.1, outbound.flush_deadline()),
-            (&vec![messages], None)
-        );
+        assert_eq!((&outbound.transport.1, outbound.flush_deadline()), (&vec![messages], None));
         outbound.message(NodeId(2), Message::Announce { round: 3 });
         outbound.flush(start);
         assert!(!outbound.needs_flush(start) && outbound.needs_flush(start + DEFERRAL_MAX));

@@ -57,11 +57,7 @@ impl PendingCalls {
             }
             None => {
                 let index = u32::try_from(self.slots.len()).expect("open calls are bounded");
-                self.slots.push(CallSlot {
-                    generation: 1,
-                    accepted_at,
-                    state,
-                });
+                self.slots.push(CallSlot { generation: 1, accepted_at, state });
                 index
             }
         };
@@ -84,11 +80,7 @@ impl PendingCalls {
 
     /// For the caller: takes the response, or registers `waker` to be woken when it arrives.
     pub(super) fn poll(&mut self, id: CallId, waker: &Waker) -> Option<Answer> {
-        if let Some(CallSlot {
-            state: SlotState::Waiting(waker_slot),
-            ..
-        }) = self.slot(id)
-        {
+        if let Some(CallSlot { state: SlotState::Waiting(waker_slot), .. }) = self.slot(id) {
             match waker_slot {
                 Some(registered_waker) => registered_waker.clone_from(waker),
                 None => *waker_slot = Some(waker.clone()),
@@ -122,19 +114,14 @@ impl PendingCalls {
         let slot = self.slot(id)?;
         match &mut slot.state {
             SlotState::Waiting(waker) => {
-                let completion = CompletedCall {
-                    waker: waker.take(),
-                    accepted_at: slot.accepted_at,
-                };
+                let completion =
+                    CompletedCall { waker: waker.take(), accepted_at: slot.accepted_at };
                 slot.state = SlotState::Completed(response);
                 Some(completion)
             }
             SlotState::Abandoned => {
                 self.free_slot(id);
-                Some(CompletedCall {
-                    waker: None,
-                    accepted_at: None,
-                })
+                Some(CompletedCall { waker: None, accepted_at: None })
             }
             SlotState::Completed(_) | SlotState::Free => None,
         }
@@ -157,9 +144,7 @@ impl PendingCalls {
         let is_waiting =
             |(_, slot): &(usize, &CallSlot)| matches!(slot.state, SlotState::Waiting(_));
         let slots = self.slots.iter().enumerate().filter(is_waiting);
-        slots
-            .map(|(index, slot)| CallId(u64::from(slot.generation) << 32 | index as u64))
-            .collect()
+        slots.map(|(index, slot)| CallId(u64::from(slot.generation) << 32 | index as u64)).collect()
     }
 }
 
@@ -177,10 +162,7 @@ mod tests {
         let old_call = pending_calls.register(None);
         assert!(pending_calls.poll(old_call, Waker::noop()).is_none());
         assert!(pending_calls.complete(old_call, Answer::Unknown).is_some());
-        assert_eq!(
-            pending_calls.poll(old_call, Waker::noop()),
-            Some(Answer::Unknown)
-        );
+        assert_eq!(pending_calls.poll(old_call, Waker::noop()), Some(Answer::Unknown));
         let new_call = pending_calls.register(None);
         assert_eq!(slot_index(old_call), slot_index(new_call));
         assert!(pending_calls.complete(old_call, Answer::Unknown).is_none());
@@ -195,18 +177,11 @@ mod tests {
         assert!(pending_calls.abandon(abandoned_call) && pending_calls.abandon(answered_call));
         assert!(pending_calls.waiting_calls().is_empty());
         assert!(pending_calls.release(abandoned_call) && !pending_calls.release(abandoned_call));
-        assert!(
-            pending_calls
-                .complete(answered_call, Answer::Unknown)
-                .is_some()
-        );
+        assert!(pending_calls.complete(answered_call, Answer::Unknown).is_some());
         assert!(!pending_calls.release(answered_call));
         let late_call = pending_calls.register(None);
         assert!(pending_calls.complete(late_call, Answer::Unknown).is_some());
-        assert!(
-            !pending_calls.abandon(late_call),
-            "the service has done with it"
-        );
+        assert!(!pending_calls.abandon(late_call), "the service has done with it");
         assert_eq!(pending_calls.free_indexes.len(), pending_calls.slots.len());
     }
 }

@@ -172,9 +172,7 @@ fn shut_down(
             let waited = SERVICE_STOP_TIMEOUT;
             return Err(NodeError::Hangs { waited });
         }
-        reports
-            .failure()
-            .map_or(Ok(()), |failure| Err(failure.into()))
+        reports.failure().map_or(Ok(()), |failure| Err(failure.into()))
     })
 }
 
@@ -196,12 +194,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let close_guard = CloseGuard::new(&self);
         let result = self.event_loop().await;
         drop(close_guard);
-        let Self {
-            service_placement,
-            record_writer,
-            calls,
-            ..
-        } = *self;
+        let Self { service_placement, record_writer, calls, .. } = *self;
         let service_task = match service_placement {
             ServicePlacement::Inline(_) => None,
             ServicePlacement::OwnTask(_, task) => Some(task),
@@ -225,9 +218,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 // Announce the wait before checking for input. Input that arrives after the check
                 // then wakes the pump instead of being missed.
                 self.wakeups.prepare_wait();
-                self.record_writer
-                    .reports
-                    .set_wakeup_needed(self.needs_disk());
+                self.record_writer.reports.set_wakeup_needed(self.needs_disk());
             }
             may_sleep = match self.run_turn(&mut shutdown_deadline).await? {
                 TurnOutcome::HandledBatch => {
@@ -242,8 +233,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                     true
                 }
                 TurnOutcome::Idle if may_sleep => {
-                    self.sleep(sleep.as_mut(), &mut armed_deadline, shutdown_deadline)
-                        .await;
+                    self.sleep(sleep.as_mut(), &mut armed_deadline, shutdown_deadline).await;
                     false
                 }
                 TurnOutcome::Idle => true,
@@ -475,8 +465,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             self.should_busy_poll = true;
         }
         while let Some(node) = self.input.unreachable_peers.pop_first() {
-            self.protocol
-                .handle(now, Input::Unreachable(node), &mut self.effects);
+            self.protocol.handle(now, Input::Unreachable(node), &mut self.effects);
         }
         self.handle_messages(now, readable_lanes);
         let earlier_request_count = self.requests.len();
@@ -490,15 +479,11 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             self.batch_input_count += earlier_request_count;
             for request in self.requests.drain(..) {
                 let received_snapshot = super::space::received_snapshot::<A>(&request);
-                self.protocol
-                    .handle(now, Input::Request(request), &mut self.effects);
+                self.protocol.handle(now, Input::Request(request), &mut self.effects);
                 // Raft ignores the snapshot of a deposed leader, and a Multi-Paxos leader ignores all.
                 if let Some((snapshot_id, snapshot_index)) = received_snapshot
                     && self.protocol.snapshot() != Some(snapshot_id)
-                    && self
-                        .protocol
-                        .view()
-                        .is_some_and(|log_view| log_view.commit < snapshot_index)
+                    && self.protocol.view().is_some_and(|log_view| log_view.commit < snapshot_index)
                     && let Some(snapshot_store) = &self.snapshot_store
                 {
                     snapshot_store.mark_ignored(snapshot_id);
@@ -508,14 +493,10 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         // Timers come after messages. After a pause, the protocol then sees the heartbeats that
         // were waiting before it sees its election timeout.
         while let Some(timer) = self.timers.pop(now) {
-            self.protocol
-                .handle(now, Input::Timer(timer), &mut self.effects);
+            self.protocol.handle(now, Input::Timer(timer), &mut self.effects);
         }
         let leader = self.protocol.leader();
-        if self
-            .housekeeping
-            .is_due(now, self.record_writer.submitted_bytes, leader)
-        {
+        if self.housekeeping.is_due(now, self.record_writer.submitted_bytes, leader) {
             self.run_housekeeping(now);
         }
         self.finish_batch(now).await;
@@ -525,24 +506,19 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         invariants::check_durable(durable_lsn, self.effects.last());
         // Open the gate first: the protocol may then claim an `Early::Authority` based on these
         // records.
-        self.gate
-            .open(durable_lsn, &mut self.effects, &mut self.outbound);
+        self.gate.open(durable_lsn, &mut self.effects, &mut self.outbound);
         let mut deferred_reports = self.record_writer.reports.deferred_reports();
         let writes_in_flight = &mut self.record_writer.in_flight;
         let mut last_sync = None;
         while let Some((last_lsn, submitted_at)) =
             writes_in_flight.pop_front_if(|(last_lsn, _)| *last_lsn <= durable_lsn)
         {
-            let report = deferred_reports
-                .iter()
-                .find(|(reported_lsn, _)| *reported_lsn >= last_lsn);
-            let synced_at = report.map_or(now, |(_, reported_at)| {
-                self.clock.time_of(*reported_at).min(now)
-            });
+            let report =
+                deferred_reports.iter().find(|(reported_lsn, _)| *reported_lsn >= last_lsn);
+            let synced_at =
+                report.map_or(now, |(_, reported_at)| self.clock.time_of(*reported_at).min(now));
             self.counters.sync_count.add(1);
-            self.counters
-                .sync_ns
-                .add_duration(synced_at.since(submitted_at));
+            self.counters.sync_ns.add_duration(synced_at.since(submitted_at));
             last_sync = Some((synced_at, submitted_at));
         }
         deferred_reports.clear();
@@ -550,24 +526,16 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if let Some((synced_at, written_at)) = last_sync {
             self.timeout_scaler.on_synced(synced_at, written_at);
         }
-        self.protocol
-            .handle(now, Input::Durable(durable_lsn), &mut self.effects);
+        self.protocol.handle(now, Input::Durable(durable_lsn), &mut self.effects);
     }
 
     fn handle_messages(&mut self, now: Time, readable_lanes: ReadableLanes) {
         let (local_node, mut message_budget) = (self.outbound.node, self.options.batch);
         for message in mem::take(&mut self.outbound.loopback) {
-            let input = Input::Receive {
-                from: local_node,
-                message,
-            };
+            let input = Input::Receive { from: local_node, message };
             self.protocol.handle(now, input, &mut self.effects);
         }
-        let message_sizes = self
-            .input
-            .log_messages
-            .iter()
-            .map(|(_, bytes, _)| u64::from(*bytes));
+        let message_sizes = self.input.log_messages.iter().map(|(_, bytes, _)| u64::from(*bytes));
         let log_messages_max = match readable_lanes {
             ReadableLanes::Everything => self.housekeeping.space.messages_max(message_sizes),
             _ => 0,
@@ -583,8 +551,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             for (from, _, message) in lane.drain(..message_count) {
                 // A message that can wait was piggybacked on another and does not indicate load.
                 self.batch_input_count += usize::from(!message.can_wait());
-                self.protocol
-                    .handle(now, Input::Receive { from, message }, &mut self.effects);
+                self.protocol.handle(now, Input::Receive { from, message }, &mut self.effects);
             }
         }
         let message_count = self.options.batch - message_budget;

@@ -78,10 +78,7 @@ pub fn recover<A: Algorithm>(
     let mut decode_next = |record: Result<Recovered, DiskFailure>| {
         let record = record?;
         let lsn = record.lsn;
-        if last_lsn
-            .replace(lsn)
-            .is_some_and(|last_lsn| last_lsn.next() != lsn)
-        {
+        if last_lsn.replace(lsn).is_some_and(|last_lsn| last_lsn.next() != lsn) {
             let reason = "records before it are missing";
             return Err(NodeError::Recover(RecoverError { lsn, reason }));
         }
@@ -136,10 +133,7 @@ impl<A: Algorithm, T> Pump<A, T> {
         let (group, last_lsn) = (self.record_writer.reports.group(), *read.records().end());
         let records = set_aside(|| reader.read(group, next_lsn))?;
         let next_lsn = records.last().map(|record| record.lsn.next());
-        for record in records
-            .into_iter()
-            .take_while(|record| record.lsn <= last_lsn)
-        {
+        for record in records.into_iter().take_while(|record| record.lsn <= last_lsn) {
             self.entry_reader.bytes_read += record.bytes.len() as u64;
             if let Some(entries) = A::entries_of(log_number, &decode::<A>(record)?) {
                 read.add(entries);
@@ -147,18 +141,14 @@ impl<A: Algorithm, T> Pump<A, T> {
         }
         if let Some(next_lsn) = next_lsn.filter(|next_lsn| *next_lsn <= last_lsn) {
             self.entry_reader.pending_read = Some((read, log_number, next_lsn));
-        } else if let Some((_, eviction)) = self
-            .protocol
-            .evictions()
-            .find(|(other_log_number, _)| *other_log_number == log_number)
+        } else if let Some((_, eviction)) =
+            self.protocol.evictions().find(|(other_log_number, _)| *other_log_number == log_number)
         {
-            eviction
-                .load(&read)
-                .map_err(|load_error| DiskFailure::Broken {
-                    operation: "read",
-                    file: format!("the log of group {group}"),
-                    reason: load_error.to_string(),
-                })?;
+            eviction.load(&read).map_err(|load_error| DiskFailure::Broken {
+                operation: "read",
+                file: format!("the log of group {group}"),
+                reason: load_error.to_string(),
+            })?;
         }
         Ok(true)
     }

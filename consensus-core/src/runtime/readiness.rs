@@ -65,9 +65,7 @@ impl CommitIndexRequests {
         let mut queue = lock(&self.queue);
         if !queue.is_closed {
             // Drop requests whose caller has given up.
-            let index_requests = index_requests
-                .into_iter()
-                .filter(|request| !request.is_closed());
+            let index_requests = index_requests.into_iter().filter(|request| !request.is_closed());
             queue.waiters.extend(index_requests);
             self.has_requests.store(!queue.waiters.is_empty(), SeqCst);
         }
@@ -121,10 +119,7 @@ impl Readiness {
     pub(super) fn next_wake(&self, index_requests: &CommitIndexRequests) -> Option<Time> {
         let has_requests = index_requests.has_requests.load(SeqCst);
         let next_request_at = has_requests.then(|| self.retry_at.unwrap_or(Time::ZERO));
-        [self.noop_due_at, next_request_at]
-            .into_iter()
-            .flatten()
-            .min()
+        [self.noop_due_at, next_request_at].into_iter().flatten().min()
     }
 
     /// Issues the protocol requests that are due.
@@ -134,15 +129,8 @@ impl Readiness {
         index_requests: &CommitIndexRequests,
         requests: &mut Vec<Request>,
     ) {
-        if self
-            .noop_due_at
-            .take_if(|deadline| *deadline <= now)
-            .is_some()
-        {
-            requests.push(Request::Propose {
-                token: None,
-                commands: Commands::one(&[]),
-            });
+        if self.noop_due_at.take_if(|deadline| *deadline <= now).is_some() {
+            requests.push(Request::Propose { token: None, commands: Commands::one(&[]) });
         }
         if index_requests.has_requests.load(SeqCst)
             && self.retry_at.is_none_or(|deadline| deadline <= now)
@@ -157,10 +145,8 @@ impl Readiness {
     }
 
     fn take_waiters(&mut self, token: Token) -> Option<Vec<CommitIndexRequest>> {
-        let position = self
-            .reads_in_flight
-            .iter()
-            .position(|(read_token, _)| *read_token == token)?;
+        let position =
+            self.reads_in_flight.iter().position(|(read_token, _)| *read_token == token)?;
         Some(self.reads_in_flight.swap_remove(position).1)
     }
 
@@ -235,10 +221,7 @@ mod tests {
         now: Time,
     ) -> Vec<Request> {
         let mut requests = Vec::new();
-        if readiness
-            .next_wake(index_requests)
-            .is_some_and(|due_at| due_at <= now)
-        {
+        if readiness.next_wake(index_requests).is_some_and(|due_at| due_at <= now) {
             readiness.wake(now, index_requests, &mut requests);
         }
         requests
@@ -274,10 +257,7 @@ mod tests {
             now = now + RETRY_DELAY;
         }
         let token = expect_read(&mut readiness, &index_requests, now);
-        assert!(
-            !readiness.on_read_ready(Token(1), Index(4)),
-            "a client's read"
-        );
+        assert!(!readiness.on_read_ready(Token(1), Index(4)), "a client's read");
         assert_eq!(response.try_recv(), Err(TryRecvError::Empty));
         assert!(readiness.on_read_ready(token, Index(5)));
         assert_eq!(response.try_recv(), Ok(CommitIndex::Known(Index(5))));
@@ -311,11 +291,7 @@ mod tests {
             (token, &Reason::Impossible),
             &index_requests
         ));
-        assert_eq!(
-            response.try_recv(),
-            Ok(CommitIndex::LeaderOnly),
-            "it reads nothing"
-        );
+        assert_eq!(response.try_recv(), Ok(CommitIndex::LeaderOnly), "it reads nothing");
 
         let (request, abandoned_response) = oneshot::channel();
         index_requests.enqueue([request]);
@@ -335,19 +311,10 @@ mod tests {
         let (mut readiness, index_requests) =
             (Readiness::default(), CommitIndexRequests::default());
         readiness.on_leader_change(time_at_ms(1), true);
-        assert_eq!(
-            issued_requests(&mut readiness, &index_requests, time_at_ms(2)),
-            []
-        );
-        let requests = issued_requests(
-            &mut readiness,
-            &index_requests,
-            time_at_ms(1) + EMPTY_COMMAND_DELAY,
-        );
-        let expected_request = Request::Propose {
-            token: None,
-            commands: Commands::one(&[]),
-        };
+        assert_eq!(issued_requests(&mut readiness, &index_requests, time_at_ms(2)), []);
+        let requests =
+            issued_requests(&mut readiness, &index_requests, time_at_ms(1) + EMPTY_COMMAND_DELAY);
+        let expected_request = Request::Propose { token: None, commands: Commands::one(&[]) };
         assert_eq!(requests, vec![expected_request]);
         assert_eq!(readiness.next_wake(&index_requests), None);
     }

@@ -83,9 +83,7 @@ struct Listeners {
 
 impl fmt::Debug for ReplicaWatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("ReplicaWatch")
-            .field(&*self.0.progress_tx.borrow())
-            .finish()
+        f.debug_tuple("ReplicaWatch").field(&*self.0.progress_tx.borrow()).finish()
     }
 }
 
@@ -160,9 +158,7 @@ impl ReplicaWatch {
     fn publish_leadership(&self, leadership: Leadership) {
         let mut listeners = lock(&self.0.listeners);
         listeners.current_leadership = leadership;
-        listeners
-            .senders
-            .retain(|listener| listener.send(leadership).is_ok());
+        listeners.senders.retain(|listener| listener.send(leadership).is_ok());
     }
 
     fn close(&self) {
@@ -192,9 +188,7 @@ impl<S: RefUnwindSafe> RefUnwindSafe for Replica<S> {}
 
 impl<S> fmt::Debug for Replica<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Replica")
-            .field("progress", &self.progress)
-            .finish_non_exhaustive()
+        f.debug_struct("Replica").field("progress", &self.progress).finish_non_exhaustive()
     }
 }
 
@@ -207,15 +201,8 @@ impl<S> Drop for Replica<S> {
 impl<S: StateMachine + 'static> Replica<S> {
     /// Creates a replica of `machine` at `node`, and a watch on it.
     pub fn new(node: NodeId, machine: S, limits: Limits) -> (Self, ReplicaWatch) {
-        let leadership = Leadership {
-            epoch: Epoch::ZERO,
-            leader: None,
-        };
-        let progress = Progress {
-            applied: Index::ZERO,
-            epoch: Epoch::ZERO,
-            leadership,
-        };
+        let leadership = Leadership { epoch: Epoch::ZERO, leader: None };
+        let progress = Progress { applied: Index::ZERO, epoch: Epoch::ZERO, leadership };
         let watch = ReplicaWatch(Arc::new(WatchState {
             progress_tx: watch::Sender::new(progress),
             listeners: Mutex::new(Listeners {
@@ -288,8 +275,7 @@ where
                 self.service.event(now, event, out);
                 if leadership != self.progress.leadership {
                     self.progress.leadership = leadership;
-                    self.readiness
-                        .on_leader_change(now, leader == Some(self.node));
+                    self.readiness.on_leader_change(now, leader == Some(self.node));
                     self.watch.publish_leadership(leadership);
                     self.publish_progress();
                 }
@@ -297,22 +283,19 @@ where
             Event::Committed(entries) => {
                 let (applied_index, epoch) = (entries.last(), entries.epoch());
                 if self.progress.applied == Index::ZERO {
-                    self.service
-                        .set_sessions_max(self.sessions_max.load(SeqCst));
+                    self.service.set_sessions_max(self.sessions_max.load(SeqCst));
                 }
                 self.service.event(now, Event::Committed(entries), out);
                 (self.progress.applied, self.progress.epoch) = (applied_index, epoch);
                 self.publish_progress();
             }
             Event::ReadReady { token, index } if self.readiness.on_read_ready(token, index) => {}
-            Event::Rejected {
-                token: Some(token),
-                ref reason,
-            } if self.readiness.on_rejected(
-                (now, self.node),
-                (token, reason),
-                &self.watch.0.commit_index_requests,
-            ) => {}
+            Event::Rejected { token: Some(token), ref reason }
+                if self.readiness.on_rejected(
+                    (now, self.node),
+                    (token, reason),
+                    &self.watch.0.commit_index_requests,
+                ) => {}
             event => self.service.event(now, event, out),
         }
     }
@@ -369,17 +352,14 @@ where
     }
 
     fn next_wake(&self) -> Option<Time> {
-        let readiness_wake = self
-            .readiness
-            .next_wake(&self.watch.0.commit_index_requests);
+        let readiness_wake = self.readiness.next_wake(&self.watch.0.commit_index_requests);
         let service_wake = Service::<P>::next_wake(&self.service);
         readiness_wake.into_iter().chain(service_wake).min()
     }
 
     fn wake(&mut self, now: Time, out: &mut Outbox<P>) {
         let commit_index_requests = &self.watch.0.commit_index_requests;
-        self.readiness
-            .wake(now, commit_index_requests, &mut out.requests);
+        self.readiness.wake(now, commit_index_requests, &mut out.requests);
         self.service.wake(now, out);
     }
 

@@ -61,11 +61,7 @@ impl Reports {
 
     /// For a group that shares its disk, and therefore its `budget`, with other groups.
     pub(super) fn with_budget(group: GroupId, budget: Arc<SpaceBudget>) -> Self {
-        Self {
-            group,
-            shared: Arc::default(),
-            budget,
-        }
+        Self { group, shared: Arc::default(), budget }
     }
 
     #[inline]

@@ -53,10 +53,7 @@ pub struct Shared<S> {
 impl<S> Shared<S> {
     /// Shares a state.
     pub fn new(state: S) -> Self {
-        Self {
-            state: Arc::new(RwLock::new(state)),
-            is_half_restored: Arc::default(),
-        }
+        Self { state: Arc::new(RwLock::new(state)), is_half_restored: Arc::default() }
     }
 
     /// Reads this node's state between two commands. The node applies no commands meanwhile, so
@@ -168,8 +165,7 @@ impl<S: StateMachine> StateMachine for Shared<S> {
     fn restore(&mut self, chunks: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
         let mut state = self.state_mut();
         let restore_result = state.restore(chunks);
-        self.is_half_restored
-            .store(restore_result.is_err(), Relaxed);
+        self.is_half_restored.store(restore_result.is_err(), Relaxed);
         restore_result
     }
 }

@@ -57,25 +57,14 @@ impl SharedReports {
             reports.fail(failure.clone());
         }
         reports.set_full(health.is_full);
-        let mut reports_by_group = self
-            .0
-            .reports
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut reports_by_group = self.0.reports.write().unwrap_or_else(PoisonError::into_inner);
         let previous_reports = reports_by_group.insert(group, reports.clone());
-        assert!(
-            previous_reports.is_none(),
-            "one replica of group {group} at a time"
-        );
+        assert!(previous_reports.is_none(), "one replica of group {group} at a time");
         reports
     }
 
     fn unregister(&self, group: GroupId) {
-        let mut reports_by_group = self
-            .0
-            .reports
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut reports_by_group = self.0.reports.write().unwrap_or_else(PoisonError::into_inner);
         reports_by_group.remove(&group);
         self.0.budget.withdraw_claim(group);
     }
@@ -101,10 +90,7 @@ impl Completion for SharedCompletion {
         // After publishing the progress: a handle that is being dropped has either seen it or left
         // its entry here.
         let mut unwritten_lsns = lock(&self.0.unwritten_lsns);
-        if unwritten_lsns
-            .get(&group)
-            .is_some_and(|last_lsn| *last_lsn <= lsn)
-        {
+        if unwritten_lsns.get(&group).is_some_and(|last_lsn| *last_lsn <= lsn) {
             unwritten_lsns.remove(&group);
         }
     }
@@ -112,8 +98,7 @@ impl Completion for SharedCompletion {
     fn failed(&self, failure: DiskFailure) {
         let mut health = lock(&self.0.health);
         health.failure.get_or_insert_with(|| failure.clone());
-        self.0
-            .for_each_group(|reports| reports.fail(failure.clone()));
+        self.0.for_each_group(|reports| reports.fail(failure.clone()));
     }
 
     fn full(&self, is_full: bool) {
@@ -177,10 +162,7 @@ impl SharedDisk {
             total_backlog_bytes: AtomicUsize::new(0),
             last_lsns: Mutex::default(),
         };
-        Self {
-            inner: Arc::new(inner),
-            reports,
-        }
+        Self { inner: Arc::new(inner), reports }
     }
 
     /// Returns a group's handle and the reports on its records. Dropping the handle waits until all
@@ -264,9 +246,7 @@ impl SharedDisk {
     /// Call this periodically, because an idle replica does not check by itself.
     pub fn reclaim(&self) {
         let reports_by_group = self.reports.0.reports.read();
-        let reports_by_group = reports_by_group
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let reports_by_group = reports_by_group.unwrap_or_else(PoisonError::into_inner).clone();
         let lacks_space = self.reports.0.budget.is_paused();
         for (group, reports) in reports_by_group {
             if lacks_space || lock(&self.inner.disk).reclaim(group).is_some() {
@@ -317,9 +297,8 @@ impl Backlog {
     /// Removes the batches up to `durable_lsn`, and returns their size in bytes.
     fn remove_durable(&mut self, durable_lsn: Lsn) -> usize {
         let mut written_bytes = 0;
-        while let Some((_, bytes)) = self
-            .batches
-            .pop_front_if(|(last_lsn, _)| *last_lsn <= durable_lsn)
+        while let Some((_, bytes)) =
+            self.batches.pop_front_if(|(last_lsn, _)| *last_lsn <= durable_lsn)
         {
             written_bytes += bytes;
         }
@@ -348,9 +327,7 @@ impl GroupDisk {
         if previous_bytes > TOTAL_BACKLOG_BYTES_MAX && remaining_bytes <= TOTAL_BACKLOG_BYTES_MAX {
             // Wake all groups: one without pending records stopped reading, and gets no report from
             // the disk.
-            self.shared_reports
-                .0
-                .for_each_group(|reports| reports.wakeups().notify());
+            self.shared_reports.0.for_each_group(|reports| reports.wakeups().notify());
         }
         remaining_bytes
     }
@@ -418,10 +395,7 @@ impl Disk for GroupDisk {
 
     fn is_shared(&self) -> bool {
         let reports_by_group = self.shared_reports.0.reports.read();
-        reports_by_group
-            .unwrap_or_else(PoisonError::into_inner)
-            .len()
-            > 1
+        reports_by_group.unwrap_or_else(PoisonError::into_inner).len() > 1
     }
 
     fn length(&self) -> Option<u64> {

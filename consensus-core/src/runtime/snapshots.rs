@@ -250,33 +250,15 @@ mod tests {
 
     #[test]
     fn a_snapshot_is_reported_once_its_record_is_durable_and_earlier_events_are_handled() {
-        let position = |record, event_count| Position {
-            record_lsn: Lsn(record),
-            event_count,
-        };
+        let position = |record, event_count| Position { record_lsn: Lsn(record), event_count };
         let mut snapshot_dependency = SnapshotDependency::default();
         let id = Some(SnapshotId(7));
-        assert_eq!(
-            snapshot_dependency.update(None, position(3, 0), position(3, 0)),
-            None
-        );
-        assert_eq!(
-            snapshot_dependency.update(id, position(5, 2), position(4, 2)),
-            None
-        );
-        assert_eq!(
-            snapshot_dependency.update(id, position(9, 4), position(5, 1)),
-            None
-        );
+        assert_eq!(snapshot_dependency.update(None, position(3, 0), position(3, 0)), None);
+        assert_eq!(snapshot_dependency.update(id, position(5, 2), position(4, 2)), None);
+        assert_eq!(snapshot_dependency.update(id, position(9, 4), position(5, 1)), None);
         assert!(snapshot_dependency.is_waiting());
-        assert_eq!(
-            snapshot_dependency.update(id, position(9, 4), position(5, 2)),
-            id
-        );
-        assert_eq!(
-            snapshot_dependency.update(id, position(9, 4), position(9, 4)),
-            None
-        );
+        assert_eq!(snapshot_dependency.update(id, position(9, 4), position(5, 2)), id);
+        assert_eq!(snapshot_dependency.update(id, position(9, 4), position(9, 4)), None);
         assert!(!snapshot_dependency.is_waiting());
     }
 
@@ -286,10 +268,7 @@ mod tests {
     fn old_snapshots_are_released_while_the_service_lags() {
         let mut snapshot_dependency = SnapshotDependency::default();
         let reported_snapshots = (1..=10).filter_map(|lsn| {
-            let position = |event_count| Position {
-                record_lsn: Lsn(lsn),
-                event_count,
-            };
+            let position = |event_count| Position { record_lsn: Lsn(lsn), event_count };
             snapshot_dependency.update(
                 Some(SnapshotId(lsn.into())),
                 position(lsn + 2),

@@ -140,9 +140,7 @@ impl SpaceGuard {
         let idle_bytes = IDLE_SEGMENTS_MAX * log_usage.segment_bytes;
         let has_log_shrunk = self.usage_at_compaction.is_none_or(|previous_usage| {
             log_usage.deleted
-                > previous_usage
-                    .deleted
-                    .max(previous_usage.allocated.saturating_sub(idle_bytes))
+                > previous_usage.deleted.max(previous_usage.allocated.saturating_sub(idle_bytes))
         });
         let needed_bytes = if has_log_shrunk {
             state_bytes
@@ -153,12 +151,10 @@ impl SpaceGuard {
         // Requested checkpoints take their room only once they are encoded and replicated. A retry
         // follows a time without progress, so they are complete or lost by then.
         let pending_bytes =
-            self.usage_at_compaction
-                .filter(|_| !is_retry)
-                .map_or(0, |previous_usage| {
-                    (previous_usage.allocated + self.requested_checkpoint_bytes)
-                        .saturating_sub(log_usage.allocated)
-                });
+            self.usage_at_compaction.filter(|_| !is_retry).map_or(0, |previous_usage| {
+                (previous_usage.allocated + self.requested_checkpoint_bytes)
+                    .saturating_sub(log_usage.allocated)
+            });
         if state_bytes == 0
             || balance.free_bytes < pending_bytes + needed_bytes + log_usage.segment_bytes
         {
@@ -174,9 +170,8 @@ impl SpaceGuard {
         // A checkpoint that a crash or an election interrupts stays in the log. So begin while a
         // second attempt fits too, unless that would mean very frequent checkpoints.
         let headroom_bytes = balance.headroom_bytes.max(0) as u64;
-        let threshold_bytes = headroom_bytes
-            .saturating_sub(live_bytes)
-            .max(headroom_bytes.min(live_bytes / 4));
+        let threshold_bytes =
+            headroom_bytes.saturating_sub(live_bytes).max(headroom_bytes.min(live_bytes / 4));
         reclaimable_bytes > threshold_bytes.max(log_usage.segment_bytes)
     }
 }
@@ -192,28 +187,19 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             .snapshot_reports
             .as_ref()
             .and_then(|snapshot_reports| snapshot_reports.compaction());
-        let live_bytes = || {
-            self.protocol
-                .checkpoint()
-                .map_or(0, |(_, bytes)| bytes as u64)
-        };
+        let live_bytes = || self.protocol.checkpoint().map_or(0, |(_, bytes)| bytes as u64);
         let claim = compaction.map(|compaction| {
             let (temporary_bytes, permanent_bytes) = match compaction {
-                Compaction::Snapshot {
-                    state_bytes,
-                    growth_bytes,
-                    ..
-                } => (state_bytes, growth_bytes),
+                Compaction::Snapshot { state_bytes, growth_bytes, .. } => {
+                    (state_bytes, growth_bytes)
+                }
                 Compaction::Checkpoint { state_bytes, .. } => {
                     let bytes = live_bytes().max(state_bytes);
                     (0, bytes + bytes / CHECKPOINT_SLACK_DIVISOR)
                 }
             };
             let permanent_bytes = permanent_bytes + disk.backlog() as u64;
-            Claim {
-                temporary_bytes,
-                permanent_bytes,
-            }
+            Claim { temporary_bytes, permanent_bytes }
         });
         let rewrite_schedule = &mut self.housekeeping.rewrites;
         let claim = claim.or_else(|| {
@@ -224,19 +210,15 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 _ => rewrite_schedule.claim(log_usage, disk.backlog() as u64),
             })
         });
-        let balance = reports
-            .budget()
-            .update(reports.group(), claim, log_usage, &|| disk.free());
+        let balance = reports.budget().update(reports.group(), claim, log_usage, &|| disk.free());
         let space_guard = &mut self.housekeeping.space;
         let Some(balance) = balance else {
             *space_guard = SpaceGuard::default();
             return;
         };
         space_guard.observe_snapshot(self.protocol.snapshot(), log_usage);
-        (space_guard.is_active, space_guard.are_writes_paused) = (
-            claim.is_some() && !balance.is_filled_externally,
-            balance.is_paused,
-        );
+        (space_guard.is_active, space_guard.are_writes_paused) =
+            (claim.is_some() && !balance.is_filled_externally, balance.is_paused);
         let headroom_share_bytes = balance.headroom_bytes.max(log_usage.segment_bytes as i64)
             as u64
             / (4 * balance.group_count);
@@ -244,10 +226,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             .then_some(headroom_share_bytes.max(CHECK_INTERVAL_BYTES_MIN));
         // A shard's checkpoint arrives in log messages, and an election may need them too.
         let is_follower = matches!(compaction, Some(Compaction::Snapshot { .. }))
-            && self
-                .protocol
-                .leader()
-                .is_some_and(|leader| leader != self.outbound.node);
+            && self.protocol.leader().is_some_and(|leader| leader != self.outbound.node);
         // A participant in atomic commit keeps reading: it needs the outcomes, and classic 3PC would
         // take the silence for a crash and decide alone.
         let is_acceptor = schedules_rewrites && matches!(A::CONTRACT, Contract::Register);
@@ -269,34 +248,20 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if schedules_rewrites {
             rewrite_schedule.begin_if_due(self.effects.last(), log_usage, balance, is_retry);
         }
-        let is_newly_filled = !mem::replace(
-            &mut space_guard.was_filled_externally,
-            balance.is_filled_externally,
-        ) && balance.is_filled_externally;
+        let is_newly_filled =
+            !mem::replace(&mut space_guard.was_filled_externally, balance.is_filled_externally)
+                && balance.is_filled_externally;
         if (is_retry || is_newly_filled)
             && let Some(snapshot_store) = &self.snapshot_store
         {
-            let commit_index = self
-                .protocol
-                .view()
-                .map_or(Index::ZERO, |log_view| log_view.commit);
+            let commit_index = self.protocol.view().map_or(Index::ZERO, |log_view| log_view.commit);
             snapshot_store.free_space(self.protocol.snapshot(), commit_index);
         }
         let is_compaction_due = match compaction {
-            None
-            | Some(Compaction::Snapshot {
-                is_running: true, ..
-            }) => false,
-            Some(Compaction::Snapshot {
-                state_bytes,
-                growth_bytes,
-                ..
-            }) => {
-                let log_range = || {
-                    self.protocol
-                        .view()
-                        .map(|log_view| (log_view.base, log_view.commit))
-                };
+            None | Some(Compaction::Snapshot { is_running: true, .. }) => false,
+            Some(Compaction::Snapshot { state_bytes, growth_bytes, .. }) => {
+                let log_range =
+                    || self.protocol.view().map(|log_view| (log_view.base, log_view.commit));
                 space_guard.is_snapshot_due(
                     state_bytes + growth_bytes,
                     log_usage,
@@ -305,21 +270,17 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                     log_range,
                 )
             }
-            Some(Compaction::Checkpoint {
-                state_bytes,
-                obsolete_bytes,
-            }) => space_guard.is_checkpoint_due(
-                (state_bytes, obsolete_bytes, live_bytes()),
-                log_usage,
-                balance,
-                is_retry,
-            ),
+            Some(Compaction::Checkpoint { state_bytes, obsolete_bytes }) => space_guard
+                .is_checkpoint_due(
+                    (state_bytes, obsolete_bytes, live_bytes()),
+                    log_usage,
+                    balance,
+                    is_retry,
+                ),
         };
         if is_compaction_due && let Some(snapshot_reports) = &self.snapshot_reports {
-            (
-                space_guard.usage_at_compaction,
-                space_guard.has_requested_snapshot,
-            ) = (Some(log_usage), true);
+            (space_guard.usage_at_compaction, space_guard.has_requested_snapshot) =
+                (Some(log_usage), true);
             if let Some(Compaction::Checkpoint { state_bytes, .. }) = compaction {
                 space_guard.requested_checkpoint_bytes = state_bytes;
             }
@@ -329,8 +290,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             // Give up the entries that are retained for lagging followers, and the newest segments,
             // which the log would not ask for.
             let reclaim_before = self.effects.last().next();
-            self.protocol
-                .handle(now, Input::Reclaim(reclaim_before), &mut self.effects);
+            self.protocol.handle(now, Input::Reclaim(reclaim_before), &mut self.effects);
         }
     }
 }

@@ -176,15 +176,12 @@ pub(super) struct WaitingSince(Counter);
 impl WaitingSince {
     #[inline]
     pub(super) fn set(&self, since: Option<Time>) {
-        self.0
-            .set(since.map_or(0, |since| since.as_nanos().saturating_add(1)));
+        self.0.set(since.map_or(0, |since| since.as_nanos().saturating_add(1)));
     }
 
     fn elapsed_nanos(&self, clock: Clock) -> u64 {
         let since_nanos = self.0.get().checked_sub(1);
-        since_nanos.map_or(0, |since_nanos| {
-            clock.now().as_nanos().saturating_sub(since_nanos)
-        })
+        since_nanos.map_or(0, |since_nanos| clock.now().as_nanos().saturating_sub(since_nanos))
     }
 }
 
@@ -247,11 +244,7 @@ impl Counts {
     #[must_use]
     pub fn stages_us(&self) -> Stages {
         let mean_us = |total_ns: u64, sample_count: u64| {
-            if sample_count == 0 {
-                0.0
-            } else {
-                total_ns as f64 / sample_count as f64 / 1000.0
-            }
+            if sample_count == 0 { 0.0 } else { total_ns as f64 / sample_count as f64 / 1000.0 }
         };
         if self.total_count == 0 {
             return Stages::default();

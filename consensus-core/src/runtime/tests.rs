@@ -26,10 +26,7 @@ mod slow_service;
 async fn wait_until(description: &str, condition: impl Fn() -> bool) {
     let started_at = std::time::Instant::now();
     while !condition() {
-        assert!(
-            started_at.elapsed() < Duration::from_secs(60),
-            "never: {description}"
-        );
+        assert!(started_at.elapsed() < Duration::from_secs(60), "never: {description}");
         tokio::task::yield_now().await;
     }
 }
@@ -47,10 +44,7 @@ fn start_three_nodes(options: &Options) -> Vec<Running<Toy>> {
 }
 
 fn separate_task_options() -> Options {
-    Options {
-        placement: Placement::Apart,
-        ..Options::default()
-    }
+    Options { placement: Placement::Apart, ..Options::default() }
 }
 
 async fn every_call_of_many_clients_completes(options: Options) {
@@ -62,11 +56,7 @@ async fn every_call_of_many_clients_completes(options: Options) {
             for sequence in 1..=50 {
                 let request_body = body(&format!("{client}/{sequence}"));
                 let response = handle
-                    .call(
-                        ClientId(client.into()),
-                        Sequence(sequence),
-                        request_body.clone(),
-                    )
+                    .call(ClientId(client.into()), Sequence(sequence), request_body.clone())
                     .await;
                 assert_eq!(response, Answer::Done(request_body));
             }
@@ -97,11 +87,7 @@ async fn every_call_completes_with_the_service_on_its_own_task() {
 
 #[tokio::test(start_paused = true)]
 async fn every_call_completes_when_a_batch_holds_one_input() {
-    every_call_of_many_clients_completes(Options {
-        batch: 1,
-        ..Options::default()
-    })
-    .await;
+    every_call_of_many_clients_completes(Options { batch: 1, ..Options::default() }).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -113,13 +99,8 @@ async fn every_call_completes_on_several_threads() {
 #[tokio::test(start_paused = true)]
 async fn lost_messages_are_sent_again() {
     // An inbox with two messages per lane drops most messages of fifty concurrent calls.
-    let nodes = start_three_nodes(&Options {
-        inbox_messages: 2,
-        ..Options::default()
-    });
-    let replies: Vec<_> = (0..50)
-        .map(|i| call(&nodes[0], &format!("call {i}")))
-        .collect();
+    let nodes = start_three_nodes(&Options { inbox_messages: 2, ..Options::default() });
+    let replies: Vec<_> = (0..50).map(|i| call(&nodes[0], &format!("call {i}"))).collect();
     for reply in replies {
         assert!(matches!(reply.await, Answer::Done(_)));
     }
@@ -127,16 +108,10 @@ async fn lost_messages_are_sent_again() {
 
 #[tokio::test(start_paused = true)]
 async fn a_full_queue_responds_busy() {
-    let nodes = start_three_nodes(&Options {
-        calls_queued: 2,
-        ..Options::default()
-    });
+    let nodes = start_three_nodes(&Options { calls_queued: 2, ..Options::default() });
     // Nothing runs before the first await.
-    let (first_reply, second_reply, third_reply) = (
-        call(&nodes[0], "a"),
-        call(&nodes[0], "b"),
-        call(&nodes[0], "c"),
-    );
+    let (first_reply, second_reply, third_reply) =
+        (call(&nodes[0], "a"), call(&nodes[0], "b"), call(&nodes[0], "c"));
     assert_eq!(third_reply.await, Answer::Refused(Refusal::Busy));
     assert_eq!(first_reply.await, Answer::Done(body("a")));
     assert_eq!(second_reply.await, Answer::Done(body("b")));
@@ -146,10 +121,7 @@ async fn a_full_queue_responds_busy() {
 /// Otherwise callers that retry immediately would starve the node on a single thread.
 #[tokio::test(start_paused = true)]
 async fn a_rejected_caller_waits_for_capacity_until_the_queue_is_drained() {
-    let nodes = start_three_nodes(&Options {
-        calls_bytes: 100,
-        ..Options::default()
-    });
+    let nodes = start_three_nodes(&Options { calls_bytes: 100, ..Options::default() });
     let text = "x".repeat(60);
     let first_reply = call(&nodes[0], &text);
     let second_response = call(&nodes[0], &text).await;
@@ -168,19 +140,12 @@ async fn a_rejected_caller_waits_for_capacity_until_the_queue_is_drained() {
 #[tokio::test(start_paused = true)]
 async fn options_with_which_a_node_would_do_nothing_are_rejected() {
     let (zero_batch_options, zero_inbox_options) = (
-        Options {
-            batch: 0,
-            ..Options::default()
-        },
-        Options {
-            inbox_messages: 0,
-            ..Options::default()
-        },
+        Options { batch: 0, ..Options::default() },
+        Options { inbox_messages: 0, ..Options::default() },
     );
-    for (options, option_name) in [
-        (zero_batch_options, "`batch`"),
-        (zero_inbox_options, "`inbox_messages`"),
-    ] {
+    for (options, option_name) in
+        [(zero_batch_options, "`batch`"), (zero_inbox_options, "`inbox_messages`")]
+    {
         let error = cluster::<Toy>(3, &Blocker::default(), &options).map(drop);
         let error = error.expect_err("it would hang").to_string();
         assert!(error.contains(option_name), "{error}");
@@ -189,10 +154,7 @@ async fn options_with_which_a_node_would_do_nothing_are_rejected() {
 
 #[tokio::test(start_paused = true)]
 async fn more_open_calls_than_allowed_are_rejected_as_busy() {
-    let nodes = start_three_nodes(&Options {
-        calls_open: 1,
-        ..Options::default()
-    });
+    let nodes = start_three_nodes(&Options { calls_open: 1, ..Options::default() });
     let (first_reply, second_reply) = (call(&nodes[0], "a"), call(&nodes[0], "b"));
     assert_eq!(second_reply.await, Answer::Refused(Refusal::Busy));
     assert_eq!(first_reply.await, Answer::Done(body("a")));
@@ -242,10 +204,7 @@ async fn an_idle_node_sleeps() {
     let total_batches = || nodes.iter().map(|node| node.counts().batches).sum::<u64>();
     tokio::time::sleep(Duration::from_secs(1)).await;
     let batches_before = total_batches();
-    assert!(
-        nodes[0].status().last > Lsn::ZERO,
-        "its last status is shown"
-    );
+    assert!(nodes[0].status().last > Lsn::ZERO, "its last status is shown");
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(total_batches(), batches_before);
 }
@@ -264,10 +223,7 @@ async fn shutdown_waits_for_open_calls_and_then_reports_unknown() {
         let handle = node.handle().clone();
         let shutdown_task = tokio::spawn(node.shutdown());
         assert_eq!(open_call.await, Answer::Unknown);
-        shutdown_task
-            .await
-            .expect("no panic")
-            .expect("stops in order");
+        shutdown_task.await.expect("no panic").expect("stops in order");
         let late_call = handle.call(ClientId(1), Sequence(2), body("late"));
         assert_eq!(late_call.await, Answer::Refused(Refusal::ShuttingDown));
     }
@@ -298,10 +254,7 @@ async fn a_service_that_blocks_does_not_delay_agreement_on_one_thread() {
     a_blocked_service_does_not_delay_agreement().await;
 }
 
-#[expect(
-    clippy::await_holding_lock,
-    reason = "the service must block meanwhile"
-)]
+#[expect(clippy::await_holding_lock, reason = "the service must block meanwhile")]
 async fn a_blocked_service_does_not_delay_agreement() {
     let blocker = Blocker::default();
     let mut nodes = cluster::<Toy>(3, &blocker, &separate_task_options()).expect("starts");
@@ -322,10 +275,7 @@ async fn a_blocked_service_does_not_delay_agreement() {
     }
 }
 
-#[expect(
-    clippy::await_holding_lock,
-    reason = "the service must block meanwhile"
-)]
+#[expect(clippy::await_holding_lock, reason = "the service must block meanwhile")]
 #[tokio::test(start_paused = true)]
 async fn a_service_that_does_not_return_does_not_block_shutdown() {
     let blocker = Blocker::default();
@@ -343,10 +293,7 @@ async fn a_service_that_does_not_return_does_not_block_shutdown() {
         core::task::Poll::Ready(blocked_call.as_mut().poll(context))
     });
     assert_eq!(poll_once.await, core::task::Poll::Ready(Answer::Unknown));
-    let error = shutdown_task
-        .await
-        .expect("no panic")
-        .expect_err("it hangs");
+    let error = shutdown_task.await.expect("no panic").expect_err("it hangs");
     assert!(matches!(error, NodeError::Hangs { .. }), "{error}");
     drop(blocker_guard);
 }

@@ -54,11 +54,7 @@ struct PeerPath {
 
 impl PeerPath {
     const fn new(peer: NodeId, now: Time, round_trip: Duration) -> Self {
-        Self {
-            peer,
-            window_minimums: [round_trip; 2],
-            window_started_at: now,
-        }
+        Self { peer, window_minimums: [round_trip; 2], window_started_at: now }
     }
 
     fn measure(&mut self, now: Time, round_trip: Duration) {
@@ -89,12 +85,7 @@ pub(super) struct TimeoutWarning {
 
 impl core::fmt::Display for TimeoutWarning {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        let Self {
-            timeouts,
-            peer,
-            round_trip,
-            disk_write_time,
-        } = self;
+        let Self { timeouts, peer, round_trip, disk_write_time } = self;
         let (option_name, configured_timeout) = (timeouts.option(), timeouts.value());
         // Round up to a value that an operator would write.
         let round_up = |duration: Duration, step_ms: u64| {
@@ -208,9 +199,8 @@ impl TimeoutScaler {
         }
         let timeouts = configured_timeouts.timeouts();
         let awake_registration = self.awake_registration.as_mut();
-        let queueing_delay = awake_registration.map_or(Duration::ZERO, |awake_registration| {
-            awake_registration.queueing_delay(now)
-        });
+        let queueing_delay = awake_registration
+            .map_or(Duration::ZERO, |awake_registration| awake_registration.queueing_delay(now));
         let factor_for = |round_trip: Duration| {
             timeouts.stretch((round_trip + queueing_delay).min(ROUND_TRIP_MAX))
         };
@@ -219,8 +209,7 @@ impl TimeoutScaler {
         // that one request has woken must also quiesce again soon, or the many awake groups would
         // keep each other awake.
         self.period_factor = factor_for(Duration::ZERO).min(2.0 * self.period_factor);
-        self.paths
-            .retain(|path| round_trips.iter().any(|(peer, _)| *peer == path.peer));
+        self.paths.retain(|path| round_trips.iter().any(|(peer, _)| *peer == path.peer));
         for (peer, round_trip) in round_trips {
             match self.paths.iter_mut().find(|path| path.peer == *peer) {
                 Some(path) => path.measure(now, *round_trip),
@@ -255,12 +244,7 @@ impl TimeoutScaler {
             return None;
         }
         self.has_warned = true;
-        Some(TimeoutWarning {
-            timeouts,
-            peer,
-            round_trip,
-            disk_write_time,
-        })
+        Some(TimeoutWarning { timeouts, peer, round_trip, disk_write_time })
     }
 
     /// The slowest path to a voter. Learners take no part in decisions.
@@ -283,10 +267,8 @@ impl TimeoutScaler {
     /// Scales a timeout by the operator's setting and the measured round trip.
     #[inline]
     pub(super) fn scale_timeout(&self, delay: Duration) -> Duration {
-        let configured_factor = self
-            .configured_timeouts
-            .as_ref()
-            .map_or(1.0, ConfiguredTimeouts::timeout_factor);
+        let configured_factor =
+            self.configured_timeouts.as_ref().map_or(1.0, ConfiguredTimeouts::timeout_factor);
         scale_duration(delay, configured_factor * self.timeout_factor)
     }
 
@@ -294,10 +276,8 @@ impl TimeoutScaler {
     /// protocol's own value only if many groups are awake.
     #[inline]
     pub(super) fn scale_period(&self, period: Duration) -> Duration {
-        let configured_factor = self
-            .configured_timeouts
-            .as_ref()
-            .map_or(1.0, ConfiguredTimeouts::period_factor);
+        let configured_factor =
+            self.configured_timeouts.as_ref().map_or(1.0, ConfiguredTimeouts::period_factor);
         scale_duration(period, configured_factor * self.period_factor)
     }
 }
@@ -305,11 +285,7 @@ impl TimeoutScaler {
 /// Multiplies `delay` by `factor`, without any rounding error if the factor is 1.
 #[inline]
 fn scale_duration(delay: Duration, factor: f64) -> Duration {
-    if factor == 1.0 {
-        delay
-    } else {
-        delay.mul_f64(factor)
-    }
+    if factor == 1.0 { delay } else { delay.mul_f64(factor) }
 }
 
 #[cfg(test)]
@@ -327,11 +303,7 @@ mod tests {
     fn new_scaler(timeouts: Timeouts) -> TimeoutScaler {
         let initial_members = Members::new([1, 2, 3].map(NodeId)).expect("three members");
         let configured_timeouts = ConfiguredTimeouts::new(timeouts, watch::channel(timeouts).1);
-        TimeoutScaler::new(
-            Some(configured_timeouts),
-            initial_members,
-            watch::channel(None).1,
-        )
+        TimeoutScaler::new(Some(configured_timeouts), initial_members, watch::channel(None).1)
     }
 
     /// Samples `round_trip` to node 3 for `duration`, at a node's usual interval. Returns the
@@ -373,10 +345,8 @@ mod tests {
 
     #[test]
     fn a_burst_scales_no_timeout_but_a_slower_path_does_within_a_second() {
-        let (mut scaler, mut now) = (
-            new_scaler(ELECTION_TIMEOUTS.stretched_when(true)),
-            Time::ZERO,
-        );
+        let (mut scaler, mut now) =
+            (new_scaler(ELECTION_TIMEOUTS.stretched_when(true)), Time::ZERO);
         sample_for(&mut scaler, &mut now, ms(3_000), ms(2));
         sample_for(&mut scaler, &mut now, ms(400), ms(600));
         assert_eq!(scaler.scale_timeout(ms(150)), ms(150), "a burst");
@@ -391,10 +361,8 @@ mod tests {
     /// next request.
     #[test]
     fn a_path_that_slowed_during_quiescence_counts_when_the_group_wakes() {
-        let (mut scaler, mut now) = (
-            new_scaler(ELECTION_TIMEOUTS.stretched_when(true)),
-            Time::ZERO,
-        );
+        let (mut scaler, mut now) =
+            (new_scaler(ELECTION_TIMEOUTS.stretched_when(true)), Time::ZERO);
         sample_for(&mut scaler, &mut now, ms(3_000), ms(10));
         now = now + Duration::from_secs(3_600);
         sample_for(&mut scaler, &mut now, SAMPLE_INTERVAL, ms(600));
@@ -409,12 +377,9 @@ mod tests {
         {
             let (mut scaler, mut now) = (new_scaler(timeouts), Time::ZERO);
             // The last case is a disk of ordinary speed.
-            for (sync_ms, expected_timeout) in [
-                (200, ms(150)),
-                (200, slow_disk_timeout),
-                (300, slow_disk_timeout),
-                (40, ms(150)),
-            ] {
+            for (sync_ms, expected_timeout) in
+                [(200, ms(150)), (200, slow_disk_timeout), (300, slow_disk_timeout), (40, ms(150))]
+            {
                 let written_at = now;
                 now = now + ms(sync_ms);
                 scaler.on_synced(now, written_at);
@@ -441,10 +406,8 @@ mod tests {
     #[test]
     fn an_idle_node_forgets_that_its_disk_was_slow() {
         let mut scaler = new_scaler(ELECTION_TIMEOUTS.stretched_when(true).behind_disks());
-        let (time_at_ms, round_trips) = (
-            |millis| Time::ZERO + ms(millis),
-            [(NodeId(2), Duration::ZERO)],
-        );
+        let (time_at_ms, round_trips) =
+            (|millis| Time::ZERO + ms(millis), [(NodeId(2), Duration::ZERO)]);
         scaler.on_synced(time_at_ms(200), time_at_ms(0));
         scaler.on_synced(time_at_ms(400), time_at_ms(200));
         scaler.measure(time_at_ms(400), &round_trips);
@@ -478,10 +441,7 @@ mod tests {
             |scaler: &TimeoutScaler| (scaler.scale_timeout(ms(150)), scaler.scale_period(ms(50)));
         let unscaled_timeouts = (ms(150), ms(50));
         for (timeouts, expected_under_load) in [
-            (
-                ELECTION_TIMEOUTS.stretched_when(true),
-                (ms(3_000), ms(1_000)),
-            ),
+            (ELECTION_TIMEOUTS.stretched_when(true), (ms(3_000), ms(1_000))),
             (ELECTION_TIMEOUTS, unscaled_timeouts),
         ] {
             let (mut scaler, mut now) = (new_scaler(timeouts), Time::ZERO);
@@ -500,10 +460,7 @@ mod tests {
             scaler.set_awake(false);
             scaler.set_awake(true);
             sample_for(&mut scaler, &mut now, SAMPLE_INTERVAL, ms(1));
-            assert_eq!(
-                scaled_timeouts(&scaler).1,
-                expected_under_load.1.min(ms(100))
-            );
+            assert_eq!(scaled_timeouts(&scaler).1, expected_under_load.1.min(ms(100)));
             other_groups.truncate(200);
             sample_for(&mut scaler, &mut now, ms(5_000), ms(1));
             assert_eq!(scaled_timeouts(&scaler), unscaled_timeouts);
@@ -512,10 +469,8 @@ mod tests {
 
     #[test]
     fn timeout_scaling_is_capped() {
-        let (mut scaler, mut now) = (
-            new_scaler(ELECTION_TIMEOUTS.stretched_when(true)),
-            Time::ZERO,
-        );
+        let (mut scaler, mut now) =
+            (new_scaler(ELECTION_TIMEOUTS.stretched_when(true)), Time::ZERO);
         let warnings = sample_for(&mut scaler, &mut now, ms(5_000), ms(30_000));
         assert_eq!(scaler.scale_timeout(ms(150)), ms(6_000));
         assert_eq!(warnings.len(), 1);

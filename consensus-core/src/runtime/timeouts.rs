@@ -84,11 +84,8 @@ impl TimeoutUpdater {
         // In other contracts, timeouts matter for safety: three-phase commit requires them to be
         // equal on all nodes.
         let may_change = A::CONTRACT == Contract::ReplicatedLog;
-        let timeout_updater = Self {
-            node,
-            initial_members,
-            timeouts_tx: timeouts_tx.filter(|_| may_change),
-        };
+        let timeout_updater =
+            Self { node, initial_members, timeouts_tx: timeouts_tx.filter(|_| may_change) };
         (timeout_updater, configured_timeouts)
     }
 
@@ -229,15 +226,9 @@ mod tests {
         assert!(!timeouts.poll_change(Time::ZERO));
         timeouts_tx.send_replace(fixed_timeouts(600));
         assert!(timeouts.poll_change(Time::ZERO));
-        assert_eq!(
-            (timeouts.timeout_factor(), timeouts.period_factor()),
-            (4.0, 1.0)
-        );
+        assert_eq!((timeouts.timeout_factor(), timeouts.period_factor()), (4.0, 1.0));
         assert!(!timeouts.poll_change(Time::ZERO));
-        assert_eq!(
-            (timeouts.timeout_factor(), timeouts.period_factor()),
-            (4.0, 1.0)
-        );
+        assert_eq!((timeouts.timeout_factor(), timeouts.period_factor()), (4.0, 1.0));
     }
 
     #[test]
@@ -245,16 +236,10 @@ mod tests {
         let (timeouts_tx, mut timeouts) = start_with_timeout(600);
         timeouts_tx.send_replace(fixed_timeouts(150));
         assert!(!timeouts.poll_change(Time::ZERO));
-        assert_eq!(
-            (timeouts.timeout_factor(), timeouts.period_factor()),
-            (1.0, 0.25)
-        );
+        assert_eq!((timeouts.timeout_factor(), timeouts.period_factor()), (1.0, 0.25));
         assert!(!timeouts.poll_change(Time::ZERO + SHORTER_TIMEOUT_DELAY / 2));
         assert!(timeouts.poll_change(Time::ZERO + SHORTER_TIMEOUT_DELAY));
-        assert_eq!(
-            (timeouts.timeout_factor(), timeouts.period_factor()),
-            (0.25, 0.25)
-        );
+        assert_eq!((timeouts.timeout_factor(), timeouts.period_factor()), (0.25, 0.25));
     }
 
     #[test]
@@ -277,10 +262,7 @@ mod tests {
         timeouts.poll_change(Time::ZERO);
         timeouts_tx.send_replace(fixed_timeouts(600));
         assert!(!timeouts.poll_change(Time::ZERO + SHORTER_TIMEOUT_DELAY));
-        assert_eq!(
-            (timeouts.timeout_factor(), timeouts.period_factor()),
-            (1.0, 1.0)
-        );
+        assert_eq!((timeouts.timeout_factor(), timeouts.period_factor()), (1.0, 1.0));
         // The delay starts over.
         timeouts_tx.send_replace(fixed_timeouts(300));
         assert!(!timeouts.poll_change(Time::ZERO + SHORTER_TIMEOUT_DELAY));

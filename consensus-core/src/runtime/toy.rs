@@ -103,8 +103,7 @@ impl Protocol for Toy {
                 self.last_message_id += 1;
                 let message_id = self.last_message_id;
                 self.stored_count += 1;
-                self.pending_calls
-                    .insert(message_id, (call_id, Tally::default()));
+                self.pending_calls.insert(message_id, (call_id, Tally::default()));
                 let lsn = effects.persist(Record::Stored { number: message_id });
                 self.own_writes.push(lsn, message_id);
                 self.broadcast(message_id, effects);
@@ -160,10 +159,7 @@ impl Algorithm for Toy {
     }
 
     fn service(blocker: &Blocker, _: &Members, _: NodeId, _: Boot) -> Echo {
-        Echo {
-            blocker: Arc::clone(blocker),
-            ..Echo::default()
-        }
+        Echo { blocker: Arc::clone(blocker), ..Echo::default() }
     }
 
     fn needs_disk(&self) -> bool {
@@ -245,9 +241,7 @@ impl Service<Toy> for Echo {
 
     fn abandon(&mut self, _: Time, id: CallId, _: &mut Outbox<Toy>) {
         self.open_calls.remove(&id);
-        self.deferred_call = self
-            .deferred_call
-            .filter(|(_, deferred_id)| *deferred_id != id);
+        self.deferred_call = self.deferred_call.filter(|(_, deferred_id)| *deferred_id != id);
     }
 }
 

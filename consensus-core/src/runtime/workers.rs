@@ -27,10 +27,8 @@ impl WorkerPermit {
         };
         let runtime_id = runtime.id();
         let mut permit_runtimes = lock(&PERMIT_RUNTIMES);
-        let permits_held = permit_runtimes
-            .iter()
-            .filter(|other_id| **other_id == runtime_id)
-            .count();
+        let permits_held =
+            permit_runtimes.iter().filter(|other_id| **other_id == runtime_id).count();
         if permits_held + 1 >= worker_count {
             return None;
         }

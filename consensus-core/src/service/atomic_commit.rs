@@ -128,10 +128,7 @@ impl CommitService {
         let Some(token) = self.pending_calls.try_insert(id, &work_by_participant) else {
             return out.answer(id, Answer::Refused(Refusal::Busy));
         };
-        out.requests.push(Request::Begin {
-            token,
-            work: work_by_participant,
-        });
+        out.requests.push(Request::Begin { token, work: work_by_participant });
     }
 
     fn submit_votes<P: Protocol<Request = Request>>(&mut self, out: &mut Outbox<P>) {
@@ -147,10 +144,7 @@ impl CommitService {
         out: &mut Outbox<P>,
     ) {
         self.blocked_transactions.remove(&transaction);
-        out.requests.push(Request::Done {
-            transaction,
-            kept: Kept::Log,
-        });
+        out.requests.push(Request::Done { transaction, kept: Kept::Log });
         if let Some(state) = self.bank.checkpoint() {
             out.requests.push(Request::Checkpoint { state });
         }
@@ -171,10 +165,9 @@ impl CommitService {
         // These also respond to `Ask::Inquire`: `Told` encodes both outcomes in the same way.
         let outcome = match outcome {
             atomic_commit::Outcome::Commit => Outcome::Committed { transaction },
-            atomic_commit::Outcome::Abort => Outcome::Aborted {
-                transaction,
-                reason: abort_text(reason),
-            },
+            atomic_commit::Outcome::Abort => {
+                Outcome::Aborted { transaction, reason: abort_text(reason) }
+            }
         };
         out.answer(id, Answer::Done(encode(&outcome)));
     }
@@ -193,10 +186,7 @@ where
     }
 
     fn contract_types() -> Option<super::ContractTypes<P>> {
-        Some(super::ContractTypes::Commit(
-            |request| request,
-            |event| event,
-        ))
+        Some(super::ContractTypes::Commit(|request| request, |event| event))
     }
 
     fn failure(&self) -> Option<&str> {
@@ -277,42 +267,24 @@ where
                 self.bank.abort(transaction, &mut self.votes);
                 self.report_applied(transaction, out);
             }
-            Event::Ended {
-                token,
-                transaction,
-                outcome,
-                reason,
-            } => {
+            Event::Ended { token, transaction, outcome, reason } => {
                 self.on_ended(token, transaction, outcome, reason, out);
             }
             Event::Rejected { token, reason } => {
-                self.pending_calls
-                    .reject(token, reason, self.coordinator, out);
+                self.pending_calls.reject(token, reason, self.coordinator, out);
             }
-            Event::Blocked {
-                transaction,
-                waiting_for,
-            } => {
+            Event::Blocked { transaction, waiting_for } => {
                 self.blocked_transactions.insert(transaction, waiting_for);
             }
-            Event::Damage {
-                transaction,
-                truth: true_outcome,
-                ..
-            } => {
-                self.operator_requests
-                    .heuristic_damage
-                    .insert(transaction, true_outcome);
+            Event::Damage { transaction, truth: true_outcome, .. } => {
+                self.operator_requests.heuristic_damage.insert(transaction, true_outcome);
             }
             Event::Forgotten { token, transaction } => {
                 if let Some(id) = self.pending_calls.complete(token) {
                     out.answer(id, Answer::Done(encode(&Told::Forgotten { transaction })));
                 }
             }
-            Event::InDoubt {
-                token,
-                transactions,
-            } => {
+            Event::InDoubt { token, transactions } => {
                 self.operator_requests.on_in_doubt_list(
                     token,
                     transactions,

@@ -35,21 +35,13 @@ impl Reference {
     /// The checksum of the leader `node` at `index`.
     #[must_use]
     pub const fn of_leader(index: Index, node: NodeId, value: u64) -> Self {
-        Self {
-            index,
-            node,
-            value,
-            is_majority: false,
-        }
+        Self { index, node, value, is_majority: false }
     }
 
     /// The checksum at `index` of most replicas, including `node`.
     #[must_use]
     pub const fn of_majority(index: Index, node: NodeId, value: u64) -> Self {
-        Self {
-            is_majority: true,
-            ..Self::of_leader(index, node, value)
-        }
+        Self { is_majority: true, ..Self::of_leader(index, node, value) }
     }
 }
 
@@ -132,10 +124,7 @@ mod tests {
 
     #[test]
     fn boundaries_and_repeats_count_but_the_order_of_unordered_items_does_not() {
-        assert_ne!(
-            checksum_of(&["ab", "c"], &[]),
-            checksum_of(&["a", "bc"], &[])
-        );
+        assert_ne!(checksum_of(&["ab", "c"], &[]), checksum_of(&["a", "bc"], &[]));
         assert_eq!(checksum_of(&[], &["a", "b"]), checksum_of(&[], &["b", "a"]));
         assert_ne!(checksum_of(&[], &["a", "a"]), checksum_of(&[], &[]));
     }

@@ -41,20 +41,14 @@ impl Churn {
             let voter_index = (request_number / 6) as usize % membership.voters.len().max(1);
             let target_voter = membership.voters.get(voter_index).map(|member| member.node);
             let to = target_voter.filter(|_| request_number.is_multiple_of(2));
-            return Some(Request::TransferLeadership {
-                token: next_token(),
-                to,
-            });
+            return Some(Request::TransferLeadership { token: next_token(), to });
         }
         let changes = if self.voters {
             Self::voter_changes(request_number, membership)?
         } else {
             Self::learner_changes(request_number, membership)
         };
-        Some(Request::ChangeMembers {
-            token: next_token(),
-            changes,
-        })
+        Some(Request::ChangeMembers { token: next_token(), changes })
     }
 
     fn learner_changes(request_number: u64, membership: &Membership) -> Vec<MemberChange> {
@@ -67,10 +61,7 @@ impl Churn {
             }),
             (0, true) => MemberChange::Remove(ABSENT_NODE),
             _ => {
-                let node = membership
-                    .voters
-                    .first()
-                    .map_or(ABSENT_NODE, |member| member.node);
+                let node = membership.voters.first().map_or(ABSENT_NODE, |member| member.node);
                 MemberChange::SetContext(
                     node,
                     Bytes::copy_from_slice(&request_number.to_le_bytes()),
@@ -86,10 +77,7 @@ impl Churn {
         let voter_at = |offset: u64| {
             voters.get(((request_number + offset) % voters.len().max(1) as u64) as usize)
         };
-        let promotions = membership
-            .learners
-            .iter()
-            .map(|m| MemberChange::Promote(m.node));
+        let promotions = membership.learners.iter().map(|m| MemberChange::Promote(m.node));
         match request_number % 4 {
             0 if voters.len() > 1 => Some(vec![MemberChange::Demote(voter_at(0)?.node)]),
             1 if voters.len() > 2 => Some(vec![

@@ -25,20 +25,11 @@ pub enum ServiceLimits {
 #[non_exhaustive]
 pub enum ContractTypes<P: Protocol> {
     /// [`replicated_log`].
-    Log(
-        fn(&P::Request) -> &replicated_log::Request,
-        fn(&P::Event) -> &replicated_log::Event,
-    ),
+    Log(fn(&P::Request) -> &replicated_log::Request, fn(&P::Event) -> &replicated_log::Event),
     /// [`register`].
-    Register(
-        fn(&P::Request) -> &register::Request,
-        fn(&P::Event) -> &register::Event,
-    ),
+    Register(fn(&P::Request) -> &register::Request, fn(&P::Event) -> &register::Event),
     /// [`atomic_commit`].
-    Commit(
-        fn(&P::Request) -> &atomic_commit::Request,
-        fn(&P::Event) -> &atomic_commit::Event,
-    ),
+    Commit(fn(&P::Request) -> &atomic_commit::Request, fn(&P::Event) -> &atomic_commit::Event),
 }
 
 impl<P: Protocol> fmt::Debug for ContractTypes<P> {

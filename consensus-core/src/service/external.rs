@@ -356,28 +356,17 @@ where
                     out.requests.push(Request::Abort { transaction });
                 }
             }
-            Event::Ended {
-                token,
-                transaction,
-                outcome,
-                reason,
-            } => {
+            Event::Ended { token, transaction, outcome, reason } => {
                 let response = match outcome {
                     Outcome::Commit => Told::Committed { transaction },
-                    Outcome::Abort => Told::Aborted {
-                        transaction,
-                        reason: abort_text(reason),
-                    },
+                    Outcome::Abort => Told::Aborted { transaction, reason: abort_text(reason) },
                 };
                 self.respond(token, &response, out);
             }
             Event::Forgotten { token, transaction } => {
                 self.respond(token, &Told::Forgotten { transaction }, out);
             }
-            Event::InDoubt {
-                token,
-                transactions,
-            } => {
+            Event::InDoubt { token, transactions } => {
                 let (unsettled_transactions, pending_calls) =
                     (self.resource.unsettled(), &mut self.pending_calls);
                 self.operator_requests.on_in_doubt_list(
@@ -389,18 +378,11 @@ where
                 );
             }
             Event::Rejected { token, reason } => {
-                self.pending_calls
-                    .reject(token, reason, self.coordinator, out);
+                self.pending_calls.reject(token, reason, self.coordinator, out);
             }
             // Redelivered after every restart until it is acknowledged.
-            Event::Damage {
-                transaction,
-                truth: true_outcome,
-                ..
-            } => {
-                self.operator_requests
-                    .heuristic_damage
-                    .insert(transaction, true_outcome);
+            Event::Damage { transaction, truth: true_outcome, .. } => {
+                self.operator_requests.heuristic_damage.insert(transaction, true_outcome);
             }
             // Clients see blocked transactions through `ListInDoubt`, and operators through the
             // protocol's status.
@@ -410,9 +392,7 @@ where
     }
 
     fn unsettled(&self) -> usize {
-        self.operator_requests
-            .transactions_to_settle(self.resource.unsettled())
-            .len()
+        self.operator_requests.transactions_to_settle(self.resource.unsettled()).len()
     }
 
     fn next_wake(&self) -> Option<Time> {

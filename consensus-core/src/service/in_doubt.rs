@@ -39,10 +39,7 @@ pub(super) struct OperatorRequests {
 
 impl OperatorRequests {
     pub(super) const fn new() -> Self {
-        Self {
-            heuristic_damage: BTreeMap::new(),
-            pending_decisions: BTreeMap::new(),
-        }
+        Self { heuristic_damage: BTreeMap::new(), pending_decisions: BTreeMap::new() }
     }
 
     /// Handles any request but [`Ask::Begin`]. `settle_in_resource` offers a decision to the resource, and
@@ -66,10 +63,7 @@ impl OperatorRequests {
                     _ => Request::ListInDoubt { token },
                 });
             }
-            Ask::DecideByHand {
-                transaction,
-                outcome,
-            } => {
+            Ask::DecideByHand { transaction, outcome } => {
                 let is_settled = settle_in_resource(transaction, outcome);
                 // Only the true outcome acknowledges damage. The wrong decision may just be a retry
                 // after a lost response, which does not show that an operator has seen the damage.
@@ -79,10 +73,7 @@ impl OperatorRequests {
                 } else if is_settled {
                     return out.answer(id, Answer::Done(encode(&Told::Heard {})));
                 } else {
-                    Request::DecideByHand {
-                        transaction,
-                        outcome,
-                    }
+                    Request::DecideByHand { transaction, outcome }
                 }
             }
             Ask::AcknowledgeDamage { transaction } => {
@@ -111,9 +102,8 @@ impl OperatorRequests {
         if let Some(id) = self.pending_decisions.remove(&token) {
             out.answer(id, Answer::Done(encode(&Told::Heard {})));
         } else if let Some(id) = pending_calls.complete(token) {
-            let transactions_to_settle = self
-                .transactions_to_settle(unsettled_transactions)
-                .into_iter();
+            let transactions_to_settle =
+                self.transactions_to_settle(unsettled_transactions).into_iter();
             transactions
                 .extend(transactions_to_settle.map(|transaction| (transaction, Vec::new())));
             out.answer(id, Answer::Done(encode(&Told::InDoubt { transactions })));

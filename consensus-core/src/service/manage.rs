@@ -140,18 +140,11 @@ impl MembershipManager {
             return out.answer(id, Answer::Refused(Refusal::ChangePending));
         }
         out.requests.push(match &request {
-            Manage::Change(changes) => Request::ChangeMembers {
-                token,
-                changes: changes.clone(),
-            },
+            Manage::Change(changes) => Request::ChangeMembers { token, changes: changes.clone() },
             Manage::Transfer(to) => Request::TransferLeadership { token, to: *to },
         });
-        self.pending_request = Some(PendingRequest {
-            id,
-            token,
-            request,
-            base_index: self.group.index,
-        });
+        self.pending_request =
+            Some(PendingRequest { id, token, request, base_index: self.group.index });
     }
 
     /// The protocol reports a new membership.
@@ -162,11 +155,7 @@ impl MembershipManager {
         applied_index: Index,
         out: &mut Outbox<P>,
     ) {
-        self.group = Group {
-            index,
-            members,
-            is_settled: false,
-        };
+        self.group = Group { index, members, is_settled: false };
         out.group = Some(Box::new(self.group.clone()));
         self.on_applied(applied_index, out);
     }
@@ -180,18 +169,14 @@ impl MembershipManager {
         group.is_settled = true;
         out.group = Some(Box::new(group.clone()));
         let completed_request =
-            self.pending_request
-                .take_if(|pending_request| match &pending_request.request {
-                    Manage::Change(changes) => {
-                        group.index > pending_request.base_index && group.reflects_all(changes)
-                    }
-                    Manage::Transfer(_) => false,
-                });
+            self.pending_request.take_if(|pending_request| match &pending_request.request {
+                Manage::Change(changes) => {
+                    group.index > pending_request.base_index && group.reflects_all(changes)
+                }
+                Manage::Transfer(_) => false,
+            });
         if let Some(pending_request) = completed_request {
-            out.answer(
-                pending_request.id,
-                Answer::Done(Manage::encode_change_index(group.index)),
-            );
+            out.answer(pending_request.id, Answer::Done(Manage::encode_change_index(group.index)));
         }
     }
 
@@ -241,9 +226,8 @@ impl MembershipManager {
         reason: &Reason,
         out: &mut Outbox<P>,
     ) -> bool {
-        let Some(pending_request) = self
-            .pending_request
-            .take_if(|pending_request| pending_request.token == token)
+        let Some(pending_request) =
+            self.pending_request.take_if(|pending_request| pending_request.token == token)
         else {
             return false;
         };
@@ -261,8 +245,7 @@ impl MembershipManager {
 
     /// Forgets a request for which the operator no longer waits. It may still be executed.
     pub(super) fn abandon(&mut self, id: CallId) {
-        self.pending_request
-            .take_if(|pending_request| pending_request.id == id);
+        self.pending_request.take_if(|pending_request| pending_request.id == id);
     }
 }
 
@@ -307,9 +290,7 @@ impl Field for MemberChange {
             4 => Self::Remove(Field::take(input)?),
             5 => Self::SetContext(Field::take(input)?, Field::take(input)?),
             _ => {
-                return Err(DecodeError::OutOfRange {
-                    what: "member change",
-                });
+                return Err(DecodeError::OutOfRange { what: "member change" });
             }
         })
     }
@@ -334,9 +315,7 @@ impl Field for Manage {
             1 => Self::Change(Field::take(input)?),
             2 => Self::Transfer(Field::take(input)?),
             _ => {
-                return Err(DecodeError::OutOfRange {
-                    what: "request of an operator",
-                });
+                return Err(DecodeError::OutOfRange { what: "request of an operator" });
             }
         })
     }
@@ -350,15 +329,8 @@ mod tests {
     #[test]
     fn a_batch_may_change_one_node_twice() {
         use MemberChange::{AddLearner, Demote, Promote, Remove, SetContext};
-        let member = |node| Member {
-            node: NodeId(node),
-            disk: DiskId(0),
-            context: Bytes::new(),
-        };
-        let group_with = |members| Group {
-            members,
-            ..Group::default()
-        };
+        let member = |node| Member { node: NodeId(node), disk: DiskId(0), context: Bytes::new() };
+        let group_with = |members| Group { members, ..Group::default() };
         let group_before = group_with(Membership {
             voters: alloc::vec![member(1), member(2)],
             ..Membership::default()

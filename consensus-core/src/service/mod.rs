@@ -148,12 +148,7 @@ pub struct Outbox<P: Protocol> {
 
 impl<P: Protocol> Default for Outbox<P> {
     fn default() -> Self {
-        Self {
-            requests: Vec::new(),
-            answers: Vec::new(),
-            snapshots: Vec::new(),
-            group: None,
-        }
+        Self { requests: Vec::new(), answers: Vec::new(), snapshots: Vec::new(), group: None }
     }
 }
 

@@ -81,12 +81,7 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self {
-            calls_max: 65_536,
-            cached_keys_max: 65_536,
-            value_bytes_max: 1 << 20,
-            history: 8,
-        }
+        Self { calls_max: 65_536, cached_keys_max: 65_536, value_bytes_max: 1 << 20, history: 8 }
     }
 }
 
@@ -116,11 +111,7 @@ struct Sink<'a> {
 
 impl<'a> Sink<'a> {
     fn new<P: Protocol<Request = Request>>(out: &'a mut Outbox<P>, now: Time) -> Self {
-        Self {
-            now,
-            requests: &mut out.requests,
-            responses: &mut out.answers,
-        }
+        Self { now, requests: &mut out.requests, responses: &mut out.answers }
     }
 }
 
@@ -152,9 +143,7 @@ impl RegisterService {
             // Registers have no sessions. Saying so keeps a client from resending a write, which
             // could execute it twice.
             let session_response = Bytes::from_static(super::atomic_commit::REMEMBERS_NO_CALLS);
-            return sink
-                .responses
-                .push((call.id, Answer::Done(session_response)));
+            return sink.responses.push((call.id, Answer::Done(session_response)));
         }
         let mut reject = |refusal| sink.responses.push((call.id, Answer::Refused(refusal)));
         let (key, kind) = match kv::decode(call.body) {
@@ -166,17 +155,9 @@ impl RegisterService {
             }
             Ok(Operation::Get { key }) => (key, JobKind::Get),
             Ok(Operation::Put { key, value }) => (key, JobKind::Put { value }),
-            Ok(Operation::CompareAndSet {
-                key,
-                expected: expected_version,
-                value,
-            }) => (
-                key,
-                JobKind::CompareAndSet {
-                    expected: expected_version,
-                    value,
-                },
-            ),
+            Ok(Operation::CompareAndSet { key, expected: expected_version, value }) => {
+                (key, JobKind::CompareAndSet { expected: expected_version, value })
+            }
         };
         let value_bytes = kind.value().len();
         if value_bytes > self.limits.value_bytes_max {
@@ -187,12 +168,8 @@ impl RegisterService {
         {
             return reject(Refusal::Busy);
         }
-        let identity = Identity {
-            client: call.client,
-            sequence: call.sequence,
-        };
-        self.pending_calls
-            .insert(call.id, (key.clone(), value_bytes));
+        let identity = Identity { client: call.client, sequence: call.sequence };
+        self.pending_calls.insert(call.id, (key.clone(), value_bytes));
         self.pending_bytes += value_bytes;
         let job = Job {
             id: call.id,
@@ -234,10 +211,7 @@ impl RegisterService {
                 self.read(key, jobs, sink);
             }
             JobKind::Put { .. } => self.put(key, job, sink),
-            JobKind::CompareAndSet {
-                expected: expected_version,
-                ..
-            } => {
+            JobKind::CompareAndSet { expected: expected_version, .. } => {
                 let expected_version = *expected_version;
                 // Any node may propose version 1. A later version requires the previous value,
                 // including its list of earlier writes.
@@ -287,9 +261,8 @@ impl RegisterService {
         sink: &mut Sink<'_>,
     ) {
         self.keys_by_token.insert(in_flight.token, key.clone());
-        self.queues
-            .get_or_insert_with(key, || (key.clone(), Queue::default()))
-            .in_flight = Some(in_flight);
+        self.queues.get_or_insert_with(key, || (key.clone(), Queue::default())).in_flight =
+            Some(in_flight);
         sink.requests.push(request);
     }
 
@@ -300,16 +273,9 @@ impl RegisterService {
 
     fn read(&mut self, key: &Key, jobs: Vec<Job>, sink: &mut Sink<'_>) {
         let token = self.next_token();
-        let in_flight = InFlightRequest {
-            token,
-            jobs,
-            kind: RequestKind::Reading,
-        };
+        let in_flight = InFlightRequest { token, jobs, kind: RequestKind::Reading };
         let read_key = key.clone();
-        let request = Request::Read {
-            token,
-            key: read_key,
-        };
+        let request = Request::Read { token, key: read_key };
         self.submit_request(key, in_flight, request, sink);
     }
 
@@ -326,17 +292,11 @@ impl RegisterService {
             job.kind.value().clone(),
             self.limits.history,
         );
-        let in_flight = InFlightRequest {
-            token,
-            jobs: alloc::vec![job],
-            kind: RequestKind::Proposing,
-        };
+        let in_flight =
+            InFlightRequest { token, jobs: alloc::vec![job], kind: RequestKind::Proposing };
         let request = Request::Propose {
             token,
-            instance: Instance {
-                key: key.clone(),
-                version,
-            },
+            instance: Instance { key: key.clone(), version },
             value: envelope.to_bytes(),
         };
         self.submit_request(key, in_flight, request, sink);
@@ -373,17 +333,10 @@ impl RegisterService {
 
     fn on_event(&mut self, event: Event, sink: &mut Sink<'_>) {
         match event {
-            Event::Chosen {
-                token,
-                instance,
-                value,
-            } => self.on_chosen(token, instance, value, sink),
-            Event::Newest {
-                token,
-                key,
-                version,
-                value,
-            } => {
+            Event::Chosen { token, instance, value } => {
+                self.on_chosen(token, instance, value, sink)
+            }
+            Event::Newest { token, key, version, value } => {
                 self.cache.update(&key, version, &value);
                 if let Some((key, in_flight)) = self.take_in_flight(token) {
                     for job in in_flight.jobs {
@@ -392,18 +345,12 @@ impl RegisterService {
                     self.start_next_job(&key, sink);
                 }
             }
-            Event::Superseded {
-                token,
-                instance,
-                offered: was_offered,
-                ..
-            } => {
+            Event::Superseded { token, instance, offered: was_offered, .. } => {
                 self.cache.invalidate(&instance.key);
                 if let Some((key, mut in_flight)) = self.take_in_flight(token) {
                     for job in &mut in_flight.jobs {
-                        job.unresolved_version = was_offered
-                            .then_some(instance.version)
-                            .or(job.unresolved_version);
+                        job.unresolved_version =
+                            was_offered.then_some(instance.version).or(job.unresolved_version);
                     }
                     self.read(&key, in_flight.jobs, sink);
                 }
@@ -443,8 +390,7 @@ impl RegisterService {
         sink: &mut Sink<'_>,
     ) {
         // The protocol keeps the newest chosen value anyway, so share its buffer.
-        self.cache
-            .update_with(&instance.key, instance.version, || value.clone());
+        self.cache.update_with(&instance.key, instance.version, || value.clone());
         let Some((key, in_flight)) = token.and_then(|token| self.take_in_flight(token)) else {
             return;
         };
@@ -498,17 +444,12 @@ impl RegisterService {
         match &job.kind {
             JobKind::Get => {
                 let value = Envelope::payload(value);
-                let outcome = Outcome::Value {
-                    position,
-                    version,
-                    value,
-                };
+                let outcome = Outcome::Value { position, version, value };
                 self.respond_with_outcome(job.id, &outcome, sink);
             }
-            JobKind::CompareAndSet {
-                expected: expected_version,
-                value: own_value,
-            } if *expected_version != version => {
+            JobKind::CompareAndSet { expected: expected_version, value: own_value }
+                if *expected_version != version =>
+            {
                 // A call that is retried after a late or lost response may find its own write. The
                 // addition is checked because the client may have passed the maximum version.
                 let target_version = expected_version.0.checked_add(1).map(Version);
@@ -573,10 +514,7 @@ where
     }
 
     fn contract_types() -> Option<super::ContractTypes<P>> {
-        Some(super::ContractTypes::Register(
-            |request| request,
-            |event| event,
-        ))
+        Some(super::ContractTypes::Register(|request| request, |event| event))
     }
 
     fn call(&mut self, now: Time, call: Call, out: &mut Outbox<P>) {

@@ -270,9 +270,7 @@ where
         if self.pending_call_count >= self.limits.calls_max {
             // A deposed leader in a partition holds its calls until it hears from the other nodes.
             // Meanwhile, send new clients to look for the new leader.
-            let refusal = self
-                .leader
-                .map_or(Refusal::NotLeader(None), |_| Refusal::Busy);
+            let refusal = self.leader.map_or(Refusal::NotLeader(None), |_| Refusal::Busy);
             return out.answer(call.id, Answer::Refused(refusal));
         }
         let immediate_response = |machine: &S| {
@@ -307,29 +305,19 @@ where
         }
         match event {
             Event::Committed(entries) => self.apply(&entries, out),
-            Event::Appended {
-                token,
-                first: first_index,
-                epoch,
-            } => {
+            Event::Appended { token, first: first_index, epoch } => {
                 self.on_appended(token, first_index, epoch, out);
                 // News of another leader does not wait for the disk, and can overtake this event.
                 if epoch < self.newest_epoch {
                     self.schedule_stall_check(now);
                 }
             }
-            Event::ReadReady {
-                token,
-                index: read_index,
-            } => {
+            Event::ReadReady { token, index: read_index } => {
                 // A read index covers everything that was committed before this node started.
                 if read_index < self.applied_index_at_start {
                     self.fail_state_ahead_of_log(read_index);
                 } else if let Some(reads) = self.unconfirmed_reads.remove(&token) {
-                    self.confirmed_reads
-                        .entry(read_index)
-                        .or_default()
-                        .extend(reads);
+                    self.confirmed_reads.entry(read_index).or_default().extend(reads);
                     self.serve_ready_reads(out);
                 }
             }
@@ -348,10 +336,7 @@ where
                     out,
                 );
             }
-            Event::Rejected {
-                token: Some(token),
-                reason,
-            } => {
+            Event::Rejected { token: Some(token), reason } => {
                 if !self.membership_manager.on_rejected(token, &reason, out) {
                     self.reject(token, &reason, out);
                 }
@@ -379,9 +364,9 @@ where
                     manifest: *manifest,
                 });
             }
-            Event::Restore(manifest) => out.snapshots.push(SnapshotOrder::Open {
-                manifest: *manifest,
-            }),
+            Event::Restore(manifest) => {
+                out.snapshots.push(SnapshotOrder::Open { manifest: *manifest })
+            }
             Event::Rejected { token: None, .. } => {}
         }
     }
@@ -469,8 +454,7 @@ where
                 self.growth_bytes -= core::mem::take(&mut self.growth_bytes_in_snapshot);
                 self.last_snapshot_bytes = manifest.size;
                 self.on_save_finished(out);
-                out.requests
-                    .push(Request::SnapshotTaken(Box::new(manifest)));
+                out.requests.push(Request::SnapshotTaken(Box::new(manifest)));
             }
             // Retry once the same number of bytes has been applied again.
             SnapshotReport::NotKept(id) => {
@@ -478,14 +462,10 @@ where
                 self.on_save_finished(out);
             }
             SnapshotReport::Received { from, manifest } => {
-                out.requests.push(Request::SnapshotReceived {
-                    from,
-                    manifest: Box::new(manifest),
-                });
+                out.requests.push(Request::SnapshotReceived { from, manifest: Box::new(manifest) });
             }
             SnapshotReport::Progress { peer, id, bytes } => {
-                out.requests
-                    .push(Request::SnapshotProgress { peer, id, bytes });
+                out.requests.push(Request::SnapshotProgress { peer, id, bytes });
             }
             SnapshotReport::Failed { peer, id } => {
                 out.requests.push(Request::SnapshotFailed { peer, id });

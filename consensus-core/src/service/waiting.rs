@@ -30,12 +30,7 @@ pub(super) struct PendingCalls {
 impl PendingCalls {
     /// Allows at most `calls_max` pending calls.
     pub(super) const fn new(calls_max: usize) -> Self {
-        Self {
-            calls_max,
-            last_token: 0,
-            calls: SequenceMap::new(),
-            total_work_bytes: 0,
-        }
+        Self { calls_max, last_token: 0, calls: SequenceMap::new(), total_work_bytes: 0 }
     }
 
     /// Adds a call, with the work of the transaction that it begins, if any. Returns `None` if that
@@ -48,14 +43,7 @@ impl PendingCalls {
             return None;
         }
         let token = self.new_token();
-        self.calls.insert(
-            token.0,
-            PendingCall {
-                id,
-                work_bytes,
-                transaction: None,
-            },
-        );
+        self.calls.insert(token.0, PendingCall { id, work_bytes, transaction: None });
         self.total_work_bytes += work_bytes;
         Some(token)
     }

@@ -40,12 +40,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
     fn ignored_options(options: &Options<G, C>, _: bool) -> Vec<String> {
         let group_option_names = G::ignored_options(&options.group, true);
         let commit_option_names = C::ignored_options(&options.commit, true);
-        let group_option_names = group_option_names
-            .iter()
-            .map(|name| format!("group.{name}"));
-        let commit_option_names = commit_option_names
-            .iter()
-            .map(|name| format!("commit.{name}"));
+        let group_option_names = group_option_names.iter().map(|name| format!("group.{name}"));
+        let commit_option_names = commit_option_names.iter().map(|name| format!("commit.{name}"));
         group_option_names.chain(commit_option_names).collect()
     }
 
@@ -53,10 +49,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
         match (newer_message, delayed_message) {
             (
                 Message::Replica { shard, message },
-                Message::Replica {
-                    shard: delayed_shard,
-                    message: delayed_message,
-                },
+                Message::Replica { shard: delayed_shard, message: delayed_message },
             ) => shard == delayed_shard && message.supersedes(delayed_message, G::supersedes),
             _ => false,
         }
@@ -87,15 +80,10 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
         Options {
             shards: rng(3..=5) as u16,
             replicas: Some(replica_count),
-            group: group_members.map_or_else(
-                |_| Default::default(),
-                |group_members| G::draw(&group_members, rng),
-            ),
+            group: group_members
+                .map_or_else(|_| Default::default(), |group_members| G::draw(&group_members, rng)),
             commit: C::draw(members, rng),
-            store: Limits {
-                checkpoint_every: rng(1..=30) as usize,
-                ..Limits::default()
-            },
+            store: Limits { checkpoint_every: rng(1..=30) as usize, ..Limits::default() },
             reclaim_every: rng(4..=64) as usize,
             compact_every: rng(1..=60) as usize,
             // With the small parts, checkpoints are written in the background.
@@ -122,10 +110,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
     /// No single record holds the state. The size covers every local replica, wherever its shard
     /// is hosted.
     fn checkpoint(&self) -> Option<(Lsn, usize)> {
-        let snapshot_sizes = self
-            .shards
-            .values()
-            .map(|host| host.protocol.snapshot_bytes());
+        let snapshot_sizes = self.shards.values().map(|host| host.protocol.snapshot_bytes());
         Some((Lsn::ZERO, snapshot_sizes.sum()))
     }
 
@@ -149,9 +134,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
 
     fn rosters_version(&self) -> u64 {
         let replicas = self.shards.values().map(|shard| shard.protocol.replica());
-        replicas.fold(0, |version_sum, replica| {
-            version_sum.wrapping_add(replica.rosters_version())
-        })
+        replicas.fold(0, |version_sum, replica| version_sum.wrapping_add(replica.rosters_version()))
     }
 
     /// With fewer replicas than machines, a machine may hold no replica.
@@ -164,22 +147,16 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
         let Ok(placement) = options.placement(members, node) else {
             return Vec::new();
         };
-        let remote_shards = placement
-            .groups()
-            .filter(|(_, shard_members)| !shard_members.contains(node));
+        let remote_shards =
+            placement.groups().filter(|(_, shard_members)| !shard_members.contains(node));
         let dependency = |(shard, shard_members): (NodeId, &Members)| {
-            Dependency::majority(
-                &format!("a majority of shard {shard}"),
-                shard_members.iter(),
-            )
+            Dependency::majority(&format!("a majority of shard {shard}"), shard_members.iter())
         };
         remote_shards.map(dependency).collect()
     }
 
     fn cluster_settings(options: &Options<G, C>) -> Vec<(&'static str, String)> {
-        let replica_count = options
-            .replicas
-            .map_or("all".into(), |count| format!("{count}"));
+        let replica_count = options.replicas.map_or("all".into(), |count| format!("{count}"));
         let mut settings = G::cluster_settings(&options.group);
         settings.extend(C::cluster_settings(&options.commit));
         settings.extend([
@@ -195,10 +172,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
         let read_bytes_max = options.store.read_bytes_max.min(message_bytes / 8 * 7);
         Options {
             group: G::within(options.group, message_bytes),
-            store: Limits {
-                read_bytes_max,
-                ..options.store
-            },
+            store: Limits { read_bytes_max, ..options.store },
             snapshot_part: cap_snapshot_part(options.snapshot_part, message_bytes),
             ..options
         }
@@ -233,10 +207,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
     }
 
     fn describe(&self) -> String {
-        format!(
-            "{:?}",
-            self.build_status(Description::new, Description::new)
-        )
+        format!("{:?}", self.build_status(Description::new, Description::new))
     }
 
     /// The unresolved transactions of the shards that are hosted here.
@@ -257,8 +228,6 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
     fn leader(&self) -> Option<NodeId> {
         let mut leaders = self.shards.values().map(|shard| shard.protocol.leader);
         let first_leader = leaders.next()?;
-        leaders
-            .all(|leader| leader.is_some())
-            .then_some(first_leader)?
+        leaders.all(|leader| leader.is_some()).then_some(first_leader)?
     }
 }

@@ -72,11 +72,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Default for Options<G, C> {
 
 impl<G: LogAlgorithm, C: CommitAlgorithm> Clone for Options<G, C> {
     fn clone(&self) -> Self {
-        Self {
-            group: self.group.clone(),
-            commit: self.commit.clone(),
-            ..*self
-        }
+        Self { group: self.group.clone(), commit: self.commit.clone(), ..*self }
     }
 }
 
@@ -127,9 +123,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Config<G, C> {
             return Err(format!("{name} must be more than zero"));
         }
         if options.store.read_bytes_max <= REPLY_OVERHEAD_BYTES {
-            return Err(format!(
-                "read_bytes_max must be more than {REPLY_OVERHEAD_BYTES}"
-            ));
+            return Err(format!("read_bytes_max must be more than {REPLY_OVERHEAD_BYTES}"));
         }
         let placement = options.placement(members, node)?;
         let shards = &placement.shards;
@@ -137,10 +131,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Config<G, C> {
         let (mut local_replica_configs, mut group_configs) = (SortedMap::new(), SortedMap::new());
         for (shard, shard_members) in placement.groups() {
             let first_replica = shard_members.iter().next().unwrap_or(node);
-            group_configs.insert(
-                shard,
-                G::config(&options.group, shard_members, first_replica)?,
-            );
+            group_configs.insert(shard, G::config(&options.group, shard_members, first_replica)?);
             if shard_members.contains(node) {
                 // Omit a readmitted machine from its own initial members, or its blank replica
                 // would campaign.

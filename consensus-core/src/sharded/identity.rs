@@ -57,13 +57,10 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         }
         self.unresolved_disk = None;
         for host in self.shards.values_mut() {
-            let membership_index = host
-                .protocol
-                .members()
-                .map(|(_, membership_index, _)| membership_index);
+            let membership_index =
+                host.protocol.members().map(|(_, membership_index, _)| membership_index);
             let membership_index = membership_index.unwrap_or_default().max(Index(1));
-            host.protocol
-                .set_own_disk(disk.or_unnamed_from(membership_index));
+            host.protocol.set_own_disk(disk.or_unnamed_from(membership_index));
         }
     }
 

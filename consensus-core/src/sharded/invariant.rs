@@ -32,8 +32,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Clone for ShardedInvariants<G, C> {
 impl<G: LogAlgorithm, C: CommitAlgorithm> ShardedInvariants<G, C> {
     fn update_check_counts(&mut self) {
         self.check_counts.clear();
-        self.check_counts
-            .resize(PropertyNames::<G, C>::ALL.len(), 0);
+        self.check_counts.resize(PropertyNames::<G, C>::ALL.len(), 0);
         for invariants in self.shard_invariants.values() {
             let (shard_counts, group_counts) = (invariants.check_counts, invariants.group.judged());
             let group_offset = self.check_counts.len() - group_counts.len();

@@ -95,14 +95,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> OuterMapping<Host<G, C>, Sharded<G, C>
         &self,
         record: replicated::Record<G::Record, C::Record>,
     ) -> Record<G::Record, C::Record> {
-        let Self {
-            shard, shard_count, ..
-        } = *self;
-        Record {
-            shard,
-            shards: shard_count,
-            record,
-        }
+        let Self { shard, shard_count, .. } = *self;
+        Record { shard, shards: shard_count, record }
     }
     fn timer(&self, timer: replicated::Timer<G::Timer, C::Timer>) -> Timer<G::Timer, C::Timer> {
         let shard = self.shard;
@@ -143,11 +137,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
         let (mut last_lsn, mut pinned_log_tracker) = (Lsn::ZERO, PinnedLogTracker::default());
         for (lsn, record) in records {
             pinned_log_tracker.count_record::<G, _>(lsn, &record);
-            let Record {
-                shard,
-                shards: shard_count,
-                record,
-            } = record;
+            let Record { shard, shards: shard_count, record } = record;
             last_lsn = lsn;
             if shard_count != config.shard_count() {
                 let reason = "the cluster was created with another number of shards, which decides where each key \
@@ -158,19 +148,13 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
                 let reason = "it belongs to a shard that has no replica on this machine";
                 return Err(RecoverError { lsn, reason });
             }
-            records_by_shard
-                .entry(shard)
-                .or_default()
-                .push((lsn, record));
+            records_by_shard.entry(shard).or_default().push((lsn, record));
         }
-        let shards = config
-            .local_replica_configs
-            .iter()
-            .map(|(shard, host_config)| {
-                let records = records_by_shard.remove(shard).unwrap_or_default();
-                let host = Host::recover_until(host_config.clone(), boot, records, last_lsn)?;
-                Ok((*shard, NestedProtocol::new(host, last_lsn)))
-            });
+        let shards = config.local_replica_configs.iter().map(|(shard, host_config)| {
+            let records = records_by_shard.remove(shard).unwrap_or_default();
+            let host = Host::recover_until(host_config.clone(), boot, records, last_lsn)?;
+            Ok((*shard, NestedProtocol::new(host, last_lsn)))
+        });
         Ok(Self {
             shards: shards.collect::<Result<_, RecoverError>>()?,
             config,
@@ -222,17 +206,13 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
             let (incarnation, host_released_before) =
                 (host.protocol.hosted_incarnation(), host.released_before);
             let (latest_incarnation, _) = host.protocol.latest_incarnation;
-            released_before = Some(
-                released_before.map_or(host_released_before, |released_before: Lsn| {
+            released_before =
+                Some(released_before.map_or(host_released_before, |released_before: Lsn| {
                     released_before.min(host_released_before)
-                }),
-            );
+                }));
             self.report_members(shard, effects);
             self.report_incarnation(shard, incarnation, effects);
-            if self
-                .reported_incarnations
-                .insert(shard, latest_incarnation)
-                .unwrap_or(Boot(0))
+            if self.reported_incarnations.insert(shard, latest_incarnation).unwrap_or(Boot(0))
                 != latest_incarnation
             {
                 effects.emit_early(Event::Begun { shard }, NO_RECORD);
@@ -246,8 +226,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
         }
         let first_lsn = effects.last_lsn.0 + 1 - effects.records.len() as u64;
         for (record, lsn) in effects.records.iter().zip(first_lsn..) {
-            self.pinned_log_tracker
-                .count_record::<G, _>(Lsn(lsn), record);
+            self.pinned_log_tracker.count_record::<G, _>(Lsn(lsn), record);
         }
         self.update_timeout_factor();
         self.resolve_own_disk();
@@ -277,10 +256,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         describe_group: impl Fn(&G) -> S,
         describe_node: impl Fn(&C) -> N,
     ) -> Vec<ShardStatus<S, N>> {
-        let hosts = self
-            .shards
-            .iter()
-            .map(|(shard, host)| (shard, &host.protocol));
+        let hosts = self.shards.iter().map(|(shard, host)| (shard, &host.protocol));
         let statuses = hosts.map(|(shard, host)| ShardStatus {
             shard: *shard,
             group: describe_group(host.replica()),
@@ -387,17 +363,9 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         host.swap_messages(&mut outgoing);
         outgoing.forward_messages(effects, |to, message, send| match message {
             // The shard's node addresses shards, which must be resolved to machines.
-            replicated::Message::FromHosted {
-                run: incarnation,
-                message,
-            } if to != shard => {
+            replicated::Message::FromHosted { run: incarnation, message } if to != shard => {
                 let from = shard;
-                let message = Message::Node {
-                    from,
-                    run: incarnation,
-                    to,
-                    message,
-                };
+                let message = Message::Node { from, run: incarnation, to, message };
                 self.route_to_shard(now, to, &message, send);
             }
             replicated::Message::FromHosted { .. } => {}
@@ -412,23 +380,12 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         let host = self.shards.get(&shard);
         if let Some((members, membership_index, is_settled)) =
             host.and_then(|host| host.protocol.members())
-            && self
-                .reported_memberships
-                .insert(shard, (membership_index, is_settled))
+            && self.reported_memberships.insert(shard, (membership_index, is_settled))
                 != Some((membership_index, is_settled))
         {
-            let membership = Box::new(Group {
-                index: membership_index,
-                members: members.clone(),
-                is_settled,
-            });
-            effects.emit_early(
-                Event::Members {
-                    shard,
-                    group: membership,
-                },
-                NO_RECORD,
-            );
+            let membership =
+                Box::new(Group { index: membership_index, members: members.clone(), is_settled });
+            effects.emit_early(Event::Members { shard, group: membership }, NO_RECORD);
         }
     }
 
@@ -446,22 +403,12 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         if previous_incarnation == incarnation {
             return;
         }
-        effects.emit_early(
-            Event::Hosting {
-                shard,
-                run: incarnation,
-            },
-            NO_RECORD,
-        );
+        effects.emit_early(Event::Hosting { shard, run: incarnation }, NO_RECORD);
     }
 
     fn handle_request(&mut self, now: Time, request: Request, effects: &mut Effects<Self>) {
         match request {
-            Request::Node {
-                shard,
-                run: incarnation,
-                request,
-            } => {
+            Request::Node { shard, run: incarnation, request } => {
                 // Drop requests from the resource of an earlier incarnation.
                 if let Some(host) = self.shards.get_mut(&shard)
                     && host.protocol.hosted_incarnation() == Some(incarnation)
@@ -472,47 +419,26 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
             Request::HandOver => {
                 self.is_transfer_pending = true;
                 for (shard, host) in &mut self.shards {
-                    host.protocol
-                        .transfer_leadership(self.config.transfer_target(*shard));
+                    host.protocol.transfer_leadership(self.config.transfer_target(*shard));
                 }
             }
-            Request::ChangeMembers {
-                shard,
-                since: expected_membership_index,
-                change,
-            } => {
+            Request::ChangeMembers { shard, since: expected_membership_index, change } => {
                 if let Some(host) = self.shards.get_mut(&shard) {
-                    host.protocol
-                        .change_members(expected_membership_index, *change);
+                    host.protocol.change_members(expected_membership_index, *change);
                 }
             }
             Request::Ask { shard, id, body } => {
                 let incarnation = self.route(shard).0.incarnation;
-                let message = Message::Ask {
-                    shard,
-                    run: incarnation,
-                    id,
-                    body,
-                };
+                let message = Message::Ask { shard, run: incarnation, id, body };
                 let send = &mut |to, message| effects.send_early(to, message, NO_RECORD);
                 self.route_to_shard(now, shard, &message, send);
             }
-            Request::Answer {
-                to,
-                shard,
-                id,
-                body,
-            } => {
+            Request::Answer { to, shard, id, body } => {
                 let Some(incarnation) = self.hosted_incarnations.get(&shard).copied() else {
                     return;
                 };
                 let body = Some(body);
-                let message = Message::Answer {
-                    shard,
-                    run: incarnation,
-                    id,
-                    body,
-                };
+                let message = Message::Answer { shard, run: incarnation, id, body };
                 self.send(now, to, message, effects);
             }
         }

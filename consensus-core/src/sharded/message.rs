@@ -127,48 +127,28 @@ impl<G: Wire, C: Wire> Wire for Message<G, C> {
                 shard.put(out);
                 message.encode(out);
             }
-            Self::Node {
-                from,
-                run: incarnation,
-                to,
-                message,
-            } => {
+            Self::Node { from, run: incarnation, to, message } => {
                 out.push(2);
                 from.put(out);
                 incarnation.put(out);
                 to.put(out);
                 message.encode(out);
             }
-            Self::Ask {
-                shard,
-                run: incarnation,
-                id,
-                body,
-            } => {
+            Self::Ask { shard, run: incarnation, id, body } => {
                 out.push(3);
                 shard.put(out);
                 incarnation.put(out);
                 id.put(out);
                 body.put(out);
             }
-            Self::Answer {
-                shard,
-                run: incarnation,
-                id,
-                body,
-            } => {
+            Self::Answer { shard, run: incarnation, id, body } => {
                 out.push(4);
                 shard.put(out);
                 incarnation.put(out);
                 id.put(out);
                 body.put(out);
             }
-            Self::Relayed {
-                from,
-                to,
-                is_deaf,
-                message,
-            } => {
+            Self::Relayed { from, to, is_deaf, message } => {
                 out.push(KIND_RELAYED);
                 from.put(out);
                 to.put(out);
@@ -216,16 +196,11 @@ impl<G: Wire, C: Wire> Wire for Message<G, C> {
                 let is_deaf = Field::take(&mut input)?;
                 let inner_bytes = input.rest();
                 // Reject nesting, with which a peer could cause unbounded recursion.
-                if let Some(kind) = inner_bytes
-                    .first()
-                    .copied()
-                    .filter(|kind| *kind == KIND_RELAYED)
+                if let Some(kind) =
+                    inner_bytes.first().copied().filter(|kind| *kind == KIND_RELAYED)
                 {
                     let type_description = "a relayed Message";
-                    return Err(DecodeError::UnknownKind {
-                        kind,
-                        what: type_description,
-                    });
+                    return Err(DecodeError::UnknownKind { kind, what: type_description });
                 }
                 Ok(Self::Relayed {
                     from,
@@ -234,10 +209,7 @@ impl<G: Wire, C: Wire> Wire for Message<G, C> {
                     message: Box::new(Self::decode(inner_bytes)?),
                 })
             }
-            kind => Err(DecodeError::UnknownKind {
-                kind,
-                what: "Message",
-            }),
+            kind => Err(DecodeError::UnknownKind { kind, what: "Message" }),
         }
     }
 }

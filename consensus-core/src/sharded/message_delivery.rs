@@ -23,10 +23,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     ) {
         let reachability = self.reachability.get(&machine);
         if let Some(relay) = reachability.and_then(|reachability| reachability.relay(now)) {
-            send(
-                relay,
-                self.wrap_for_relay(now, Some(machine), message.clone()),
-            );
+            send(relay, self.wrap_for_relay(now, Some(machine), message.clone()));
         }
         send(machine, message);
     }
@@ -91,16 +88,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         message: <Self as Protocol>::Message,
         effects: &mut Effects<Self>,
     ) {
-        self.reachability
-            .entry(sender_machine)
-            .or_default()
-            .on_direct_message(now);
-        let Message::Relayed {
-            from,
-            to,
-            is_deaf: receives_no_direct_messages,
-            message,
-        } = message
+        self.reachability.entry(sender_machine).or_default().on_direct_message(now);
+        let Message::Relayed { from, to, is_deaf: receives_no_direct_messages, message } = message
         else {
             return self.handle_message(now, sender_machine, message, effects);
         };
@@ -110,10 +99,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
             // Never sent.
             Message::Replica { .. } | Message::Relayed { .. } => return,
         };
-        let leader = self
-            .shards
-            .get(&shard)
-            .and_then(|host| host.protocol.leader);
+        let leader = self.shards.get(&shard).and_then(|host| host.protocol.leader);
         let to = match to {
             None if self.hosted_incarnations.contains_key(&shard) => Some(self.config.node),
             None => leader,
@@ -127,12 +113,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
             self.handle_message(now, from, *message, effects);
         } else if let Some(next_hop) = to.filter(|to| from == sender_machine && *to != from) {
             // Relay only once, or machines that disagree about the leader would forward it forever.
-            let message = Message::Relayed {
-                from,
-                to,
-                is_deaf: receives_no_direct_messages,
-                message,
-            };
+            let message =
+                Message::Relayed { from, to, is_deaf: receives_no_direct_messages, message };
             effects.send_early(next_hop, message, NO_RECORD);
         }
     }
@@ -148,50 +130,26 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         match message {
             Message::Relayed { .. } => {}
             // Never sent. A shard's node accepts only `Message::Node`, whose sender is checked.
-            Message::Replica {
-                message: replicated::Message::ToHosted(_),
-                ..
-            } => {}
+            Message::Replica { message: replicated::Message::ToHosted(_), .. } => {}
             Message::Replica { shard, message } => {
                 let from = sender_machine;
                 self.step_shard(now, shard, Input::Receive { from, message }, effects);
             }
-            Message::Node {
-                from,
-                run: incarnation,
-                to,
-                message,
-            } => {
+            Message::Node { from, run: incarnation, to, message } => {
                 // Accept a shard's messages only from machines that replicate it.
                 if !self.config.placement.has_replica(sender_machine, from) {
                     return;
                 }
-                self.routes
-                    .entry(from)
-                    .or_default()
-                    .on_message(incarnation, sender_machine);
+                self.routes.entry(from).or_default().on_message(incarnation, sender_machine);
                 let message = replicated::Message::ToHosted(message);
                 self.step_shard(now, to, Input::Receive { from, message }, effects);
             }
-            Message::Ask {
-                shard,
-                run: incarnation,
-                id,
-                body,
-            } => {
+            Message::Ask { shard, run: incarnation, id, body } => {
                 self.on_shard_request(now, sender_machine, (shard, incarnation), id, body, effects)
             }
-            Message::Answer {
-                shard,
-                run: incarnation,
-                id,
-                body,
-            } => {
+            Message::Answer { shard, run: incarnation, id, body } => {
                 if self.config.placement.has_replica(sender_machine, shard) {
-                    self.routes
-                        .entry(shard)
-                        .or_default()
-                        .on_message(incarnation, sender_machine);
+                    self.routes.entry(shard).or_default().on_message(incarnation, sender_machine);
                     effects.emit_early(Event::Answered { id, body }, NO_RECORD);
                 }
             }
@@ -212,21 +170,11 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         };
         if incarnation == hosted_incarnation {
             let from = sender_machine;
-            let event = Event::Asked {
-                from,
-                shard,
-                id,
-                body,
-            };
+            let event = Event::Asked { from, shard, id, body };
             effects.emit_early(event, NO_RECORD);
         } else if incarnation < hosted_incarnation {
             let (incarnation, body) = (hosted_incarnation, None);
-            let message = Message::Answer {
-                shard,
-                run: incarnation,
-                id,
-                body,
-            };
+            let message = Message::Answer { shard, run: incarnation, id, body };
             self.send(now, sender_machine, message, effects);
         }
     }

@@ -40,8 +40,7 @@ impl PinnedLogTracker {
             }
             replicated::Record::Snapshot { state, .. } => {
                 self.logged_bytes += state.len() as u64;
-                self.logged_bytes_at_snapshot
-                    .insert(record.shard, self.logged_bytes);
+                self.logged_bytes_at_snapshot.insert(record.shard, self.logged_bytes);
             }
             replicated::Record::Own(_) => {}
         }
@@ -61,12 +60,8 @@ impl PinnedLogTracker {
         shard_count: usize,
         total_bytes: usize,
     ) -> bool {
-        let pinned_bytes = self.logged_bytes
-            - self
-                .logged_bytes_at_snapshot
-                .get(&shard)
-                .copied()
-                .unwrap_or(0);
+        let pinned_bytes =
+            self.logged_bytes - self.logged_bytes_at_snapshot.get(&shard).copied().unwrap_or(0);
         // Every shard may pay for the same stretch of log, so each is charged for all of them.
         let cost_bytes = total_bytes.min(snapshot_bytes.saturating_mul(shard_count));
         pinned_bytes / LOG_GROWTH_FACTOR >= cost_bytes as u64

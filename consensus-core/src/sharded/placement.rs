@@ -29,9 +29,7 @@ impl Placement {
         let machine_count = machines.count();
         let replica_count = configured_replica_count.unwrap_or(machine_count);
         if replica_count == 0 || replica_count > machine_count {
-            return Err(format!(
-                "replicas = {replica_count}: there are {machine_count} machines"
-            ));
+            return Err(format!("replicas = {replica_count}: there are {machine_count} machines"));
         }
         let shards =
             Members::new((1..=shard_count).map(NodeId)).map_err(|e| format!("shards: {e}"))?;
@@ -45,26 +43,17 @@ impl Placement {
                 Members::new(shard_members.skip(first_machine_index).take(replica_count));
             replicas_by_shard.insert(shard, shard_members.map_err(|e| e.to_string())?);
         }
-        Ok(Self {
-            machines,
-            shards,
-            replicas_by_shard,
-        })
+        Ok(Self { machines, shards, replicas_by_shard })
     }
 
     /// Every shard, with the machines that hold its replicas.
     pub(super) fn groups(&self) -> impl Iterator<Item = (NodeId, &Members)> {
-        self.replicas_by_shard
-            .iter()
-            .map(|(shard, members)| (*shard, members))
+        self.replicas_by_shard.iter().map(|(shard, members)| (*shard, members))
     }
 
     /// The machines with a replica of `shard`.
     pub(super) fn machines_of(&self, shard: NodeId) -> impl Iterator<Item = NodeId> {
-        self.replicas_by_shard
-            .get(&shard)
-            .into_iter()
-            .flat_map(Members::iter)
+        self.replicas_by_shard.get(&shard).into_iter().flat_map(Members::iter)
     }
 
     /// The shards with a replica on `machine`.

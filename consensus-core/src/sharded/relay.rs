@@ -30,8 +30,7 @@ impl Reachability {
     /// Whether the peer's messages no longer arrive directly. Allows for a relayed message
     /// overtaking its direct copy.
     pub(super) fn is_silent(&self, now: Time) -> bool {
-        self.relay_only_since
-            .is_some_and(|(since, _)| now.since(since) > LINK_SILENCE_TIMEOUT)
+        self.relay_only_since.is_some_and(|(since, _)| now.since(since) > LINK_SILENCE_TIMEOUT)
     }
 
     /// Records a direct message from the peer.
@@ -69,9 +68,7 @@ impl Reachability {
         let relay_request = self.relay_request;
         let relay_request =
             relay_request.filter(|(requested_at, _)| now.since(*requested_at) <= RELAY_REQUEST_TTL);
-        self.relay_only_since
-            .or(relay_request)
-            .map(|(_, relay)| relay)
+        self.relay_only_since.or(relay_request).map(|(_, relay)| relay)
     }
 }
 
@@ -110,15 +107,9 @@ mod tests {
     #[test]
     fn a_relay_request_marks_a_silent_link_as_down_immediately() {
         for last_direct_at in [None, Some(time_at_ms(2_000))] {
-            let mut reachability = Reachability {
-                last_direct_at,
-                ..Reachability::default()
-            };
+            let mut reachability = Reachability { last_direct_at, ..Reachability::default() };
             reachability.on_relayed_message(time_at_ms(3_000), RELAY, false);
-            assert!(
-                !reachability.is_silent(time_at_ms(3_000)),
-                "it may have come first"
-            );
+            assert!(!reachability.is_silent(time_at_ms(3_000)), "it may have come first");
             reachability.on_relayed_message(time_at_ms(3_001), RELAY, true);
             assert!(reachability.is_silent(time_at_ms(3_001)));
             reachability.on_direct_message(time_at_ms(3_002));
@@ -145,10 +136,6 @@ mod tests {
                 links[to].on_direct_message(now);
             }
         }
-        assert!(
-            links
-                .iter()
-                .all(|link| link.relay(time_at_ms(15_000)).is_none())
-        );
+        assert!(links.iter().all(|link| link.relay(time_at_ms(15_000)).is_none()));
     }
 }

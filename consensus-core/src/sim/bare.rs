@@ -32,8 +32,7 @@ impl<P: Protocol> Node<P> {
     /// Handles all queued inputs as one batch. The disk's completion starts the next batch.
     fn process_batch(&mut self) {
         let inputs = self.inbox.drain(..);
-        self.stepper
-            .step(&mut self.protocol, Time::ZERO, inputs, &mut self.out);
+        self.stepper.step(&mut self.protocol, Time::ZERO, inputs, &mut self.out);
         self.stepper.take_timers().for_each(drop);
         let (last_lsn, _, records) = self.stepper.take_records();
         records.for_each(drop);
@@ -67,10 +66,7 @@ impl<A: Algorithm> Bare<A> {
                 protocol: A::recover(config, Boot(1), []).expect("an empty disk"),
                 stepper: Stepper::new(Lsn::ZERO),
                 inbox: vec![Input::Start],
-                out: BufferedOutlet {
-                    messages: Vec::new(),
-                    events: Vec::new(),
-                },
+                out: BufferedOutlet { messages: Vec::new(), events: Vec::new() },
             }
         };
         Self(members.iter().map(new_node).collect())

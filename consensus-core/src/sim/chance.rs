@@ -140,10 +140,7 @@ mod tests {
         for _ in 0..4_000 {
             counts[(rng.within(3..=6) - 3) as usize] += 1;
         }
-        assert!(
-            counts.iter().all(|count| (800..1_200).contains(count)),
-            "{counts:?}"
-        );
+        assert!(counts.iter().all(|count| (800..1_200).contains(count)), "{counts:?}");
         assert_eq!(rng.within(7..=7), 7);
         assert_eq!(rng.below(0), 0);
     }

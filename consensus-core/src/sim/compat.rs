@@ -68,32 +68,21 @@ pub struct OperatorRun<'a, A: Algorithm> {
 
 impl<A: Algorithm> Default for OperatorRun<'_, A> {
     fn default() -> Self {
-        Self {
-            adjust: None,
-            prepare: None,
-            workload: None,
-            planted: None,
-        }
+        Self { adjust: None, prepare: None, workload: None, planted: None }
     }
 }
 
 impl<A: Algorithm> fmt::Debug for OperatorRun<'_, A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut debug_struct = f.debug_struct("OperatorRun");
-        debug_struct
-            .field("planted", &self.planted)
-            .finish_non_exhaustive()
+        debug_struct.field("planted", &self.planted).finish_non_exhaustive()
     }
 }
 
 impl<'a, A: Algorithm> OperatorRun<'a, A> {
     fn into_options(self, settings: &Settings) -> RunOptions<'a, A> {
-        let mut options = build_options(
-            settings,
-            self.adjust.unwrap_or(&|_| {}),
-            None,
-            self.workload,
-        );
+        let mut options =
+            build_options(settings, self.adjust.unwrap_or(&|_| {}), None, self.workload);
         (options.before_start, options.driver_bug) = (self.prepare, self.planted);
         options.with_operator(OperatorTasks::All)
     }
@@ -115,9 +104,7 @@ fn with_single_watch<'a, A: Algorithm + 'a>(
     mut watch: Option<Watch<A>>,
 ) -> RunOptions<'a, A> {
     if watch.is_some() {
-        options.watch = Some(Box::new(move |_| {
-            watch.take().expect("the run has one group")
-        }));
+        options.watch = Some(Box::new(move |_| watch.take().expect("the run has one group")));
     }
     options
 }
@@ -207,10 +194,7 @@ pub fn run_operated<A: Algorithm>(
     prepare: Option<fn(&mut A)>,
 ) -> (Outcome, Operated) {
     let options = build_options(settings, adjust, prepare, None);
-    split_report(simulate(
-        seed,
-        options.with_operator(OperatorTasks::ReplaceNodes),
-    ))
+    split_report(simulate(seed, options.with_operator(OperatorTasks::ReplaceNodes)))
 }
 
 /// [`simulate`] with [`OperatorTasks::ReplaceDisks`]. `prepare` enables quiescence.
@@ -224,10 +208,7 @@ pub fn run_readmitted<A: Algorithm>(
     workload: Option<Box<dyn Workload>>,
 ) -> (Outcome, Operated) {
     let options = build_options(settings, adjust, prepare, workload);
-    split_report(simulate(
-        seed,
-        options.with_operator(OperatorTasks::ReplaceDisks),
-    ))
+    split_report(simulate(seed, options.with_operator(OperatorTasks::ReplaceDisks)))
 }
 
 /// [`simulate_seeds`] with [`OperatorTasks::ReplaceNodes`]. Even seeds call `prepare` to enable
@@ -262,10 +243,7 @@ pub fn hold_readmitted<A: Algorithm>(
     prepare: fn(&mut A),
     workload: fn() -> Option<Box<dyn Workload>>,
 ) {
-    let settings = Settings {
-        operations: 600,
-        ..Settings::default()
-    };
+    let settings = Settings { operations: 600, ..Settings::default() };
     simulate_seeds(seeds, |seed| {
         let quiesces = seed.is_multiple_of(2);
         let adjust = move |options: &mut A::Options| adjust(options, quiesces);

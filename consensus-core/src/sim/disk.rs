@@ -199,8 +199,7 @@ impl Disk {
     /// Stores a complete, durable snapshot. Old ones are dropped, because only the newest that a
     /// record names is ever read.
     pub(crate) fn store_snapshot(&mut self, file: SnapshotFile) {
-        self.snapshots
-            .retain(|stored_file| stored_file.manifest.id != file.manifest.id);
+        self.snapshots.retain(|stored_file| stored_file.manifest.id != file.manifest.id);
         self.snapshots.push_back(file);
         if self.snapshots.len() > 8 {
             self.snapshots.pop_front();
@@ -242,10 +241,7 @@ impl Disk {
         self.forced_lsn = self.last_lsn;
         self.syncs_in_flight = 0;
         self.fails_next_sync = false;
-        CrashLoss {
-            kept_records,
-            lost_records,
-        }
+        CrashLoss { kept_records, lost_records }
     }
 
     /// The records in `range` that are durable and have not been deleted.
@@ -274,10 +270,7 @@ impl<R> Index<Lsn> for Records<R> {
 
 impl<R> Records<R> {
     pub(crate) const fn new() -> Self {
-        Self {
-            first_lsn: 1,
-            records: VecDeque::new(),
-        }
+        Self { first_lsn: 1, records: VecDeque::new() }
     }
 
     /// Stores the record that the disk has just appended.
@@ -291,19 +284,12 @@ impl<R> Records<R> {
         self.records.drain(..released_count.min(self.records.len()));
         self.records.truncate(disk.retained_count());
         self.first_lsn = disk.first_lsn;
-        assert_eq!(
-            self.records.len(),
-            disk.retained_count(),
-            "a record was not stored"
-        );
+        assert_eq!(self.records.len(), disk.retained_count(), "a record was not stored");
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Lsn, &R)> + '_ {
         let first_lsn = self.first_lsn;
-        self.records
-            .iter()
-            .enumerate()
-            .map(move |(i, record)| (Lsn(first_lsn + i as u64), record))
+        self.records.iter().enumerate().map(move |(i, record)| (Lsn(first_lsn + i as u64), record))
     }
 }
 
@@ -334,23 +320,14 @@ mod tests {
 
     #[test]
     fn a_crash_leaves_a_prefix_and_never_less_than_was_synced() {
-        for (keep, surviving_count) in [
-            (Keep::Synced, 3),
-            (Keep::Torn(1), 4),
-            (Keep::Torn(9), 5),
-            (Keep::All, 5),
-        ] {
+        for (keep, surviving_count) in
+            [(Keep::Synced, 3), (Keep::Torn(1), 4), (Keep::Torn(9), 5), (Keep::All, 5)]
+        {
             let mut disk = disk(5, 3);
             assert_eq!(disk.unsynced_count(), 2);
             disk.crash(keep);
-            assert_eq!(
-                surviving_records(&disk, 5),
-                (1..=surviving_count).collect::<Vec<_>>()
-            );
-            assert_eq!(
-                (disk.last_lsn(), disk.unsynced_count()),
-                (Lsn(surviving_count), 0)
-            );
+            assert_eq!(surviving_records(&disk, 5), (1..=surviving_count).collect::<Vec<_>>());
+            assert_eq!((disk.last_lsn(), disk.unsynced_count()), (Lsn(surviving_count), 0));
         }
     }
 

@@ -52,11 +52,7 @@ fn total_key() -> Bytes {
 /// All keys: the lists, the accounts and the total.
 fn all_keys() -> Vec<Bytes> {
     let accounts = (0..ACCOUNT_COUNT).map(account_key);
-    (0..LIST_COUNT)
-        .map(list_key)
-        .chain(accounts)
-        .chain([total_key()])
-        .collect()
+    (0..LIST_COUNT).map(list_key).chain(accounts).chain([total_key()]).collect()
 }
 
 fn decode_elements(value: Option<&Bytes>) -> Vec<u64> {
@@ -78,17 +74,14 @@ impl ListAppend {
         read_keys: Option<Vec<Bytes>>,
     ) -> &mut Entry {
         self.last_transaction_number += 1;
-        self.pending_transactions
-            .insert(client, (self.last_transaction_number, read_keys));
-        self.history
-            .entry(self.last_transaction_number)
-            .or_insert(Entry {
-                element: self.last_transaction_number,
-                invoked: now,
-                returned: None,
-                appended: Vec::new(),
-                read: Vec::new(),
-            })
+        self.pending_transactions.insert(client, (self.last_transaction_number, read_keys));
+        self.history.entry(self.last_transaction_number).or_insert(Entry {
+            element: self.last_transaction_number,
+            invoked: now,
+            returned: None,
+            appended: Vec::new(),
+            read: Vec::new(),
+        })
     }
 
     fn begin_read(&mut self, client: u32, now: Time, keys: Vec<Bytes>) -> Bytes {
@@ -100,10 +93,7 @@ impl ListAppend {
     fn audit(&mut self, items: &[Item]) {
         let balance_of = |item: &Item| parse_balance(item.value.as_ref());
         let account_items = &items[LIST_COUNT as usize..];
-        let balance_sum: i64 = account_items[..ACCOUNT_COUNT as usize]
-            .iter()
-            .map(balance_of)
-            .sum();
+        let balance_sum: i64 = account_items[..ACCOUNT_COUNT as usize].iter().map(balance_of).sum();
         let deposit_total = balance_of(&account_items[ACCOUNT_COUNT as usize]);
         self.audit_count += 1;
         if balance_sum != deposit_total {
@@ -137,42 +127,30 @@ impl Workload for ListAppend {
                 let version = item.version;
                 let elements = decode_elements(item.value.as_ref());
                 read_lists.push((list_id, elements));
-                steps.push(Step::Expect {
-                    key: list_key(list_id),
-                    version,
-                });
+                steps.push(Step::Expect { key: list_key(list_id), version });
             }
         }
         let amount = rng.within(1..=5) as i64;
         let from_account = rng.below(ACCOUNT_COUNT);
         let (debit_key, credit_key) = match rng.one_in(1, 3) {
             true => (account_key(from_account), total_key()),
-            false => (
-                account_key(from_account),
-                account_key((from_account + 1) % ACCOUNT_COUNT),
-            ),
+            false => (account_key(from_account), account_key((from_account + 1) % ACCOUNT_COUNT)),
         };
         // A deposit increases both its account and the total.
         let sign = if credit_key == total_key() { 1 } else { -1 };
-        steps.push(Step::Add {
-            key: debit_key,
-            amount: sign * amount,
-        });
-        steps.push(Step::Add {
-            key: credit_key,
-            amount,
-        });
+        steps.push(Step::Add { key: debit_key, amount: sign * amount });
+        steps.push(Step::Add { key: credit_key, amount });
         let first_list = rng.below(LIST_COUNT);
-        let appended_lists: Vec<u64> = (0..=rng.below(3))
-            .map(|offset| (first_list + offset) % LIST_COUNT)
-            .collect();
+        let appended_lists: Vec<u64> =
+            (0..=rng.below(3)).map(|offset| (first_list + offset) % LIST_COUNT).collect();
         let entry = self.record_invocation(client, now, None);
         (entry.appended, entry.read) = (appended_lists.clone(), read_lists);
         let value = Bytes::copy_from_slice(&entry.element.to_le_bytes());
-        steps.extend(appended_lists.iter().map(|list_id| Step::Append {
-            key: list_key(*list_id),
-            value: value.clone(),
-        }));
+        steps.extend(
+            appended_lists
+                .iter()
+                .map(|list_id| Step::Append { key: list_key(*list_id), value: value.clone() }),
+        );
         if rng.one_in(1, 2) {
             // Reversing the steps makes another shard the coordinator.
             steps.reverse();
@@ -186,9 +164,7 @@ impl Workload for ListAppend {
         };
         let outcome = match response {
             Answer::Done(body) => Outcome::decode(body.clone()).ok(),
-            Answer::Refused(_) => Some(Outcome::Refused {
-                reason: Bytes::new(),
-            }),
+            Answer::Refused(_) => Some(Outcome::Refused { reason: Bytes::new() }),
             Answer::Unknown => None,
         };
         let Some(entry) = self.history.get_mut(&element) else {

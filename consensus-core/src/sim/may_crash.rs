@@ -78,9 +78,7 @@ mod tests {
         let call_many_times = || (0..100 * CRASH_ONE_IN).for_each(|_| may_crash());
         assert!(!run_with_crashes(&mut rng, call_many_times));
         assert!(rng.is_some());
-        assert!(run_with_crashes(&mut rng, || without_crashes(
-            call_many_times
-        )));
+        assert!(run_with_crashes(&mut rng, || without_crashes(call_many_times)));
         assert!(rng.is_some());
         (0..10 * CRASH_ONE_IN).for_each(|_| may_crash());
     }

@@ -49,11 +49,8 @@ pub fn replay(algorithm: &str, seed: u64, settings: &Settings) -> String {
     }
     if settings.faults != KINDS {
         let fault_names: Vec<_> = settings.faults.iter().map(ToString::to_string).collect();
-        let fault_list = if fault_names.is_empty() {
-            String::from("none")
-        } else {
-            fault_names.join(",")
-        };
+        let fault_list =
+            if fault_names.is_empty() { String::from("none") } else { fault_names.join(",") };
         command.push_str(&format!(" --faults {fault_list}"));
     }
     command
@@ -66,10 +63,7 @@ pub fn replay(algorithm: &str, seed: u64, settings: &Settings) -> String {
 #[must_use]
 pub fn minimise(settings: &Settings, rerun: &dyn Fn(&Settings) -> Outcome) -> Option<Minimal> {
     let mut shrinker = Shrinker {
-        settings: Settings {
-            trace: false,
-            ..settings.clone()
-        },
+        settings: Settings { trace: false, ..settings.clone() },
         outcome: rerun(settings),
         property: "",
         attempt_count: 1,
@@ -84,16 +78,9 @@ pub fn minimise(settings: &Settings, rerun: &dyn Fn(&Settings) -> Outcome) -> Op
     shrinker.shrink_operations(rerun);
     shrinker.shrink_nodes(rerun);
     shrinker.shrink_faults(rerun);
-    let settings = Settings {
-        trace: true,
-        ..shrinker.settings
-    };
+    let settings = Settings { trace: true, ..shrinker.settings };
     let outcome = rerun(&settings);
-    Some(Minimal {
-        settings,
-        outcome,
-        tried: shrinker.attempt_count + 1,
-    })
+    Some(Minimal { settings, outcome, tried: shrinker.attempt_count + 1 })
 }
 
 struct Shrinker {
@@ -108,10 +95,7 @@ impl Shrinker {
     fn try_smaller(&mut self, candidate: Settings, rerun: &dyn Fn(&Settings) -> Outcome) -> bool {
         self.attempt_count += 1;
         let outcome = rerun(&candidate);
-        let violated_property = outcome
-            .violation
-            .as_ref()
-            .map(|violation| violation.property);
+        let violated_property = outcome.violation.as_ref().map(|violation| violation.property);
         if violated_property != Some(self.property) || outcome.events > self.outcome.events {
             return false;
         }
@@ -128,13 +112,7 @@ impl Shrinker {
             while position < self.settings.faults.len() {
                 let mut faults: Vec<FaultKind> = self.settings.faults.clone();
                 faults.drain(position..(position + chunk_len).min(faults.len()));
-                if !self.try_smaller(
-                    Settings {
-                        faults,
-                        ..self.settings.clone()
-                    },
-                    rerun,
-                ) {
+                if !self.try_smaller(Settings { faults, ..self.settings.clone() }, rerun) {
                     position += chunk_len;
                 }
             }
@@ -147,10 +125,7 @@ impl Shrinker {
         while low + 1 < high {
             let operation_count = low + (high - low) / 2;
             if self.try_smaller(
-                Settings {
-                    operations: operation_count,
-                    ..self.settings.clone()
-                },
+                Settings { operations: operation_count, ..self.settings.clone() },
                 rerun,
             ) {
                 high = operation_count;
@@ -162,13 +137,9 @@ impl Shrinker {
 
     fn shrink_nodes(&mut self, rerun: &dyn Fn(&Settings) -> Outcome) {
         for node_count in 2..self.outcome.nodes {
-            if self.try_smaller(
-                Settings {
-                    nodes: Some(node_count),
-                    ..self.settings.clone()
-                },
-                rerun,
-            ) {
+            if self
+                .try_smaller(Settings { nodes: Some(node_count), ..self.settings.clone() }, rerun)
+            {
                 return;
             }
         }

@@ -149,10 +149,7 @@ impl Network {
             for &to in core_nodes {
                 let link = &mut self.links[from * self.node_count + to];
                 let extra_delay_nanos = link.extra_delay_nanos;
-                *link = Link {
-                    extra_delay_nanos,
-                    ..Link::default()
-                };
+                *link = Link { extra_delay_nanos, ..Link::default() };
             }
         }
     }
@@ -173,11 +170,7 @@ impl Network {
         let config = &self.config;
         let is_protected = self.is_protected[from] && self.is_protected[to];
         // One random value decides all faults, using 16 bits for each.
-        let fault_bits = if is_protected {
-            u64::MAX
-        } else {
-            self.rng.bits()
-        };
+        let fault_bits = if is_protected { u64::MAX } else { self.rng.bits() };
         let is_hit = |rate: Rate, lane: u32| {
             rate.0 > 0
                 && ((fault_bits >> (16 * lane)) & 0xffff) * 1_000_000 < u64::from(rate.0) << 16
@@ -210,10 +203,7 @@ impl Network {
             self.fault_counts.duplicated += 1;
             arrives_at + self.rng.exponential(config.echo)
         });
-        Delivery {
-            arrives_at: Some(arrives_at),
-            duplicate_at,
-        }
+        Delivery { arrives_at: Some(arrives_at), duplicate_at }
     }
 }
 
@@ -230,13 +220,7 @@ mod tests {
         let mut network = network(NetworkConfig::constant(7));
         for now in [0, 5, 100] {
             let delivery = network.route(now, 0, 1, "X");
-            assert_eq!(
-                delivery,
-                Delivery {
-                    arrives_at: Some(now + 7),
-                    duplicate_at: None
-                }
-            );
+            assert_eq!(delivery, Delivery { arrives_at: Some(now + 7), duplicate_at: None });
         }
     }
 
@@ -261,9 +245,7 @@ mod tests {
             ..NetworkConfig::constant(7)
         });
         let count_lost = |network: &mut Network, to, kind| {
-            (0..10_000)
-                .filter(|_| network.route(0, 0, to, kind).arrives_at.is_none())
-                .count()
+            (0..10_000).filter(|_| network.route(0, 0, to, kind).arrives_at.is_none()).count()
         };
         assert!((2_300..2_700).contains(&count_lost(&mut network, 1, "X")));
         assert_eq!(count_lost(&mut network, 1, "Y"), 0);
@@ -274,18 +256,11 @@ mod tests {
 
     #[test]
     fn an_ordered_link_keeps_order() {
-        let config = NetworkConfig {
-            jitter: 50,
-            tailed: true,
-            ..NetworkConfig::constant(7)
-        };
+        let config = NetworkConfig { jitter: 50, tailed: true, ..NetworkConfig::constant(7) };
         let mut network = network(config);
         let mut last_arrival_at = 0;
         for now in 0..1_000 {
-            let arrives_at = network
-                .route(now, 0, 1, "X")
-                .arrives_at
-                .expect("nothing is lost");
+            let arrives_at = network.route(now, 0, 1, "X").arrives_at.expect("nothing is lost");
             assert!(arrives_at >= last_arrival_at);
             last_arrival_at = arrives_at;
         }

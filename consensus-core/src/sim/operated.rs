@@ -20,15 +20,10 @@ const OPERATION_INTERVAL_NANOS_MAX: u64 = 60 * NANOS_PER_MS;
 /// The operator keeps nodes down, so a seed with many faults may serve few clients. Its safety phase
 /// ends when the operations would have been served at the slowest pace.
 pub(super) fn shorten_safety_phase(settings: &Settings) -> Settings {
-    let workload_duration = Duration::from_nanos(
-        settings
-            .operations
-            .saturating_mul(OPERATION_INTERVAL_NANOS_MAX),
-    );
+    let workload_duration =
+        Duration::from_nanos(settings.operations.saturating_mul(OPERATION_INTERVAL_NANOS_MAX));
     Settings {
-        safety: settings
-            .safety
-            .min(workload_duration.max(Duration::from_secs(1))),
+        safety: settings.safety.min(workload_duration.max(Duration::from_secs(1))),
         ..settings.clone()
     }
 }
@@ -53,10 +48,7 @@ impl OperatorConfig {
             holds_nodes: injects_fault(FaultKind::Kill),
             mixes_procedures,
         };
-        Self {
-            allowed_actions,
-            driver_bug,
-        }
+        Self { allowed_actions, driver_bug }
     }
 
     /// The numbers of initial members and of all nodes. `default_node_count` is that of a run without an
@@ -99,10 +91,8 @@ impl OperatorConfig {
     ) -> Result<(Box<dyn AnyWorld + 'a>, Operator), String> {
         let (seed, initial_members) = (plan.seed, plan.initial_members);
         let mut rng = Chance::new(seed, purpose::OPERATED_WORLD);
-        let mut world = subject.create_world(
-            plan,
-            self.allowed_actions.mixes_procedures.then_some(&mut rng),
-        )?;
+        let mut world = subject
+            .create_world(plan, self.allowed_actions.mixes_procedures.then_some(&mut rng))?;
         let bootstrap_disks = match rng.below(3) {
             // Without rosters, a node cannot tell its peers that its disk is blank.
             _ if !world.has_rosters => BootstrapDisks::Recorded,
@@ -111,11 +101,8 @@ impl OperatorConfig {
             _ => BootstrapDisks::Unknown,
         };
         let mut identities = Identities::new(bootstrap_disks, self.driver_bug);
-        let is_initial: Vec<_> = world
-            .members
-            .iter()
-            .map(|node| initial_members.contains(node))
-            .collect();
+        let is_initial: Vec<_> =
+            world.members.iter().map(|node| initial_members.contains(node)).collect();
         identities.bootstrap(&is_initial);
         world.identities = Some(identities);
 

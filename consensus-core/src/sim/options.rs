@@ -186,20 +186,13 @@ pub fn simulate<A: Algorithm>(seed: u64, options: RunOptions<'_, A>) -> RunRepor
     subject.watch = options.watch;
     let (subject, operator_config) = (&mut subject, operator_config.as_ref());
     let (outcome, operator_counts) = match (conflict, options.group_count) {
-        (Some(conflict), _) => configuration_failure(
-            Outcome {
-                seed,
-                ..Outcome::default()
-            },
-            &conflict,
-        ),
+        (Some(conflict), _) => {
+            configuration_failure(Outcome { seed, ..Outcome::default() }, &conflict)
+        }
         (None, Some(group_count)) => {
             run_hosts(seed, &settings, group_count, subject, operator_config)
         }
         (None, None) => run_subject(seed, &settings, subject, options.workload, operator_config),
     };
-    RunReport {
-        outcome,
-        operated: operator_counts,
-    }
+    RunReport { outcome, operated: operator_counts }
 }

@@ -136,10 +136,7 @@ impl<'a> PhaseRunner<'a> {
             operator: None,
             workload,
             clients: (0..client_config.count)
-                .map(|_| Client {
-                    is_session_open: !needs_session,
-                    ..Client::default()
-                })
+                .map(|_| Client { is_session_open: !needs_session, ..Client::default() })
                 .collect(),
             client_config,
             rng: Chance::new(0, purpose::WORKLOAD),
@@ -175,9 +172,9 @@ impl<'a> PhaseRunner<'a> {
             self.run_until(Phase::Liveness)?;
         }
         let core_nodes = match self.operator {
-            Some(_) => choose_core(seed, self.intact_nodes(), &|core_nodes| {
-                self.has_quorums(core_nodes)
-            }),
+            Some(_) => {
+                choose_core(seed, self.intact_nodes(), &|core_nodes| self.has_quorums(core_nodes))
+            }
             None => self.draw_core(seed),
         };
         self.begin_liveness(core_nodes, settings)?;
@@ -230,10 +227,7 @@ impl<'a> PhaseRunner<'a> {
         settings: &Settings,
     ) -> Result<Vec<(&'static str, u64)>, Violation> {
         let are_clients_served = self.closing_calls.is_empty()
-            && self
-                .clients
-                .iter()
-                .all(|client| client.completed_operations >= REQUIRED_OPERATIONS);
+            && self.clients.iter().all(|client| client.completed_operations >= REQUIRED_OPERATIONS);
         if !are_clients_served && self.must_make_progress {
             let liveness_violation = || self.liveness_violation(settings.liveness);
             return Err(self
@@ -250,18 +244,14 @@ impl<'a> PhaseRunner<'a> {
         }
         check_counts.push((
             "liveness",
-            self.clients
-                .iter()
-                .map(|client| client.completed_operations)
-                .sum(),
+            self.clients.iter().map(|client| client.completed_operations).sum(),
         ));
         Ok(check_counts)
     }
 
     fn set_deadline(&mut self, delay: Duration, deadline_id: u32) {
         let due_at = self.world.now() + delay;
-        self.world
-            .call_at(due_at, Callback::Deadline(deadline_id).encode());
+        self.world.call_at(due_at, Callback::Deadline(deadline_id).encode());
     }
 
     fn run_until(&mut self, phase: Phase) -> Result<(), Violation> {
@@ -285,8 +275,7 @@ impl<'a> PhaseRunner<'a> {
     /// Lets faults and clients react to what the nodes have done.
     pub(super) fn react(&mut self) -> Result<(), Violation> {
         while let Some((node_index, kind)) = self.world.stopped_nodes.pop() {
-            self.faults
-                .on_node_stopped(&mut *self.world, node_index, kind);
+            self.faults.on_node_stopped(&mut *self.world, node_index, kind);
         }
         while let Some(node_index) = self.world.nodes_to_crash.pop() {
             self.faults.fire_armed_crash(&mut *self.world, node_index)?;
@@ -294,14 +283,10 @@ impl<'a> PhaseRunner<'a> {
         while let Some(node_index) = self.world.truncated_nodes.pop() {
             self.faults.on_log_truncated(&mut *self.world, node_index)?;
         }
-        while let Some(node_index) = self
-            .world
-            .identities
-            .as_mut()
-            .and_then(|identities| identities.replaying_nodes.pop())
+        while let Some(node_index) =
+            self.world.identities.as_mut().and_then(|identities| identities.replaying_nodes.pop())
         {
-            self.faults
-                .on_old_membership_replayed(&mut *self.world, node_index);
+            self.faults.on_old_membership_replayed(&mut *self.world, node_index);
         }
         self.handle_responses()
     }
@@ -336,11 +321,7 @@ impl<'a> PhaseRunner<'a> {
     pub(super) fn draw_core(&self, seed: u64) -> Vec<usize> {
         let mut rng = Chance::new(seed, purpose::CORE);
         let (core_size_min, mut intact_nodes) = (self.core_size_min, self.intact_nodes());
-        let core_size = if rng.one_in(1, 2) {
-            core_size_min
-        } else {
-            intact_nodes.len()
-        };
+        let core_size = if rng.one_in(1, 2) { core_size_min } else { intact_nodes.len() };
         while intact_nodes.len() > core_size.max(core_size_min) {
             intact_nodes.swap_remove(rng.below(intact_nodes.len() as u64) as usize);
         }
@@ -371,10 +352,8 @@ impl<'a> PhaseRunner<'a> {
     /// Checks that no node left a call without a response while it completed a later one. Returns
     /// the number of calls.
     fn check_responses(&self) -> Result<u64, Violation> {
-        let mut unanswered_calls = self
-            .received_calls
-            .iter()
-            .filter(|call| call.response.is_none());
+        let mut unanswered_calls =
+            self.received_calls.iter().filter(|call| call.response.is_none());
         let overtaken_call = unanswered_calls.find_map(|call| Some((call, call.overtaken_by?)));
         if let Some((call, later_call)) = overtaken_call {
             let detail = format!(
@@ -385,10 +364,7 @@ impl<'a> PhaseRunner<'a> {
                 later_call.0 >> 16,
                 later_call.0 & 0xffff
             );
-            return Err(Violation {
-                property: "answers",
-                detail,
-            });
+            return Err(Violation { property: "answers", detail });
         }
         Ok(self.received_calls.len() as u64)
     }
@@ -425,11 +401,8 @@ impl<'a> PhaseRunner<'a> {
                 )
             })
             .collect();
-        let core_names: Vec<_> = self
-            .core_nodes
-            .iter()
-            .map(|node_index| format!("{}", node_index + 1))
-            .collect();
+        let core_names: Vec<_> =
+            self.core_nodes.iter().map(|node_index| format!("{}", node_index + 1)).collect();
         let detail = format!(
             "the healed core of nodes {} did not complete its operations within {time_limit:?}: {} (each client needs {REQUIRED_OPERATIONS}), {} closing operations are left",
             core_names.join(", "),
@@ -440,9 +413,6 @@ impl<'a> PhaseRunner<'a> {
             },
             self.closing_calls.len()
         );
-        Violation {
-            property: "liveness",
-            detail,
-        }
+        Violation { property: "liveness", detail }
     }
 }

@@ -58,11 +58,7 @@ pub(crate) struct Output<A: Protocol> {
 
 impl<A: Protocol> Default for Output<A> {
     fn default() -> Self {
-        Self {
-            messages: Vec::new(),
-            events: Vec::new(),
-            release_before: None,
-        }
+        Self { messages: Vec::new(), events: Vec::new(), release_before: None }
     }
 }
 
@@ -97,20 +93,12 @@ impl Clock {
     pub(crate) const NORMAL_RATE: u64 = 1_000_000;
 
     pub(crate) const fn starting_at(world_base_nanos: u64) -> Self {
-        Self {
-            world_base_nanos,
-            local_base_nanos: 0,
-            rate: Self::NORMAL_RATE,
-        }
+        Self { world_base_nanos, local_base_nanos: 0, rate: Self::NORMAL_RATE }
     }
 
     /// A clock that shows the world's time.
     pub(crate) const fn synchronized() -> Self {
-        Self {
-            world_base_nanos: 0,
-            local_base_nanos: 0,
-            rate: Self::NORMAL_RATE,
-        }
+        Self { world_base_nanos: 0, local_base_nanos: 0, rate: Self::NORMAL_RATE }
     }
 
     #[inline]
@@ -133,8 +121,7 @@ impl Clock {
         }
         let remaining_nanos = (u128::from(remaining_nanos) * u128::from(Self::NORMAL_RATE))
             .div_ceil(u128::from(self.rate));
-        self.world_base_nanos
-            .saturating_add(u64::try_from(remaining_nanos).unwrap_or(u64::MAX))
+        self.world_base_nanos.saturating_add(u64::try_from(remaining_nanos).unwrap_or(u64::MAX))
     }
 
     /// Its rate, in millionths.

@@ -129,16 +129,12 @@ pub(super) fn run_subject(
 ) -> (Outcome, Operated) {
     let (mut shape_rng, contract) = (Chance::new(seed, purpose::SHAPE), subject.contract());
     let default_node_count = draw_node_count(&mut shape_rng, settings);
-    let (initial_node_count, node_count) = operator_config.map_or(
-        (default_node_count, default_node_count),
-        |operator_config| operator_config.draw_nodes(seed, settings, contract, default_node_count),
-    );
+    let (initial_node_count, node_count) = operator_config
+        .map_or((default_node_count, default_node_count), |operator_config| {
+            operator_config.draw_nodes(seed, settings, contract, default_node_count)
+        });
     let world_config = draw_world(&mut shape_rng);
-    let mut outcome = Outcome {
-        seed,
-        nodes: node_count,
-        ..Outcome::default()
-    };
+    let mut outcome = Outcome { seed, nodes: node_count, ..Outcome::default() };
     let (initial_members, members) = match numbered_members(initial_node_count)
         .and_then(|initial_members| Ok((initial_members, numbered_members(node_count)?)))
     {
@@ -177,10 +173,8 @@ pub(super) fn run_subject(
         Ok(world_and_operator) => world_and_operator,
         Err(e) => return configuration_failure(outcome, &e),
     };
-    world.crash_may_lose_and_tear = (
-        faults.is_enabled(FaultKind::Lost),
-        faults.is_enabled(FaultKind::Torn),
-    );
+    world.crash_may_lose_and_tear =
+        (faults.is_enabled(FaultKind::Lost), faults.is_enabled(FaultKind::Torn));
     world.trace = settings.trace.then(Vec::new);
     // A crash at a point that the state machine under test marks counts as a kill.
     if has_test_service && faults.is_enabled(FaultKind::Kill) {
@@ -189,10 +183,9 @@ pub(super) fn run_subject(
     let mut clients = draw_clients(&mut shape_rng);
     if let Some(operator_config) = operator_config {
         operator_config.slow_down_clients(seed, &mut clients);
-        if let (Some(timeouts), Some(quiesce_after)) = (
-            &drawn_config.timeouts,
-            operator_config.draw_quiescence(seed),
-        ) {
+        if let (Some(timeouts), Some(quiesce_after)) =
+            (&drawn_config.timeouts, operator_config.draw_quiescence(seed))
+        {
             world.quiesce_after = Some(quiesce_after);
             world.start_probes(timeouts);
         }
@@ -212,23 +205,14 @@ pub(super) fn run_subject(
     outcome.collect_counts(&runner);
     outcome.trace_hash = runner.world.trace_hash();
     outcome.faults = runner.faults.injected_counts;
-    let is_outside_fault_model = outcome
-        .faults
-        .keys()
-        .any(|kind| excluded_faults.contains(kind));
+    let is_outside_fault_model = outcome.faults.keys().any(|kind| excluded_faults.contains(kind));
     if is_outside_fault_model {
         let is_expected =
             |violation: &mut Violation| subject.expected_violations().contains(&violation.property);
         outcome.expected = outcome.violation.take_if(is_expected);
     }
     outcome.trace = runner.world.trace.take().unwrap_or_default();
-    (
-        outcome,
-        runner
-            .operator
-            .map(|operator| operator.counts)
-            .unwrap_or_default(),
-    )
+    (outcome, runner.operator.map(|operator| operator.counts).unwrap_or_default())
 }
 
 /// Creates a world, and its operator if there is an `operator_config`.
@@ -250,9 +234,7 @@ pub(super) fn numbered_members(node_count: usize) -> Result<Members, QuorumError
 }
 
 pub(super) fn draw_node_count(shape_rng: &mut Chance, settings: &Settings) -> usize {
-    let drawn_count = *[3, 3, 3, 5, 5, 4, 7]
-        .get(shape_rng.below(7) as usize)
-        .unwrap_or(&3);
+    let drawn_count = *[3, 3, 3, 5, 5, 4, 7].get(shape_rng.below(7) as usize).unwrap_or(&3);
     settings.nodes.unwrap_or(drawn_count).max(1)
 }
 
@@ -284,20 +266,14 @@ pub(super) fn describe_config(
     world_config: &WorldConfig,
     faults: &Faults,
 ) -> String {
-    format!(
-        "{options_text} {world_config:?}{FAULTS_LABEL}{:?}",
-        faults.enabled_kinds()
-    )
+    format!("{options_text} {world_config:?}{FAULTS_LABEL}{:?}", faults.enabled_kinds())
 }
 
 pub(super) fn violation_from_panic(panic: Box<dyn Any + Send>) -> Violation {
     match panic.downcast::<Violation>() {
         // Raised by a state machine test: an application cannot return a violation.
         Ok(violation) => *violation,
-        Err(panic) => Violation {
-            property: "panic",
-            detail: panic_text(panic.as_ref()),
-        },
+        Err(panic) => Violation { property: "panic", detail: panic_text(panic.as_ref()) },
     }
 }
 
@@ -314,11 +290,9 @@ impl Outcome {
     /// Sets the counts of a run that has ended.
     pub(super) fn collect_counts(&mut self, runner: &PhaseRunner<'_>) {
         let (properties, check_counts) = runner.world.invariant_checks();
-        self.checks
-            .extend(properties.iter().copied().zip(check_counts.iter().copied()));
+        self.checks.extend(properties.iter().copied().zip(check_counts.iter().copied()));
         if runner.world.read_back_count > 0 {
-            self.checks
-                .insert("evicted entries are on disk", runner.world.read_back_count);
+            self.checks.insert("evicted entries are on disk", runner.world.read_back_count);
         }
         self.events = runner.world.event_count;
         self.snapshots = runner.world.counts.snapshots;
@@ -331,22 +305,14 @@ pub(super) fn configuration_failure(
     outcome: Outcome,
     reason: &dyn core::fmt::Display,
 ) -> (Outcome, Operated) {
-    let violation = Violation {
-        property: "configuration",
-        detail: format!("{reason}"),
-    };
-    let outcome = Outcome {
-        violation: Some(violation),
-        ..outcome
-    };
+    let violation = Violation { property: "configuration", detail: format!("{reason}") };
+    let outcome = Outcome { violation: Some(violation), ..outcome };
     (outcome, Operated::default())
 }
 
 pub(super) fn panic_text(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied())
-        .unwrap_or("no panic message")
-        .into()
+    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no panic message").into()
 }
 
 pub(super) fn draw_world(shape_rng: &mut Chance) -> WorldConfig {
@@ -378,17 +344,9 @@ pub(super) fn draw_world(shape_rng: &mut Chance) -> WorldConfig {
         sync_least: sync_latency_min_nanos,
         sync_jitter: sync_jitter_nanos,
         sync_depth,
-        gather: if shape_rng.one_in(1, 2) {
-            shape_rng.within(1_000..=NANOS_PER_MS)
-        } else {
-            0
-        },
+        gather: if shape_rng.one_in(1, 2) { shape_rng.within(1_000..=NANOS_PER_MS) } else { 0 },
         segment: segment_records,
-        reclaim: if shape_rng.one_in(1, 2) {
-            4 << shape_rng.below(6)
-        } else {
-            0
-        },
+        reclaim: if shape_rng.one_in(1, 2) { 4 << shape_rng.below(6) } else { 0 },
         wire: shape_rng.one_in(1, 8),
     }
 }

@@ -79,19 +79,13 @@ pub(super) fn check_reports(
         tasks_per_seed.push(tasks);
     }
     let (seed_count, operator_counts) = (tasks_per_seed.len() as u64, &total_report.operated);
-    println!(
-        "{seed_count} seeds: {:?}, {operator_counts:?}",
-        total_report.outcome.checks
-    );
+    println!("{seed_count} seeds: {:?}, {operator_counts:?}", total_report.outcome.checks);
     tasks_per_seed.dedup();
     for tasks in tasks_per_seed.into_iter().flatten() {
         let has_enough_coverage = match tasks {
             OperatorTasks::All => 10 * operator_counts.quorum_lost <= seed_count,
             OperatorTasks::ReplaceNodes => {
-                operator_counts
-                    .added
-                    .min(operator_counts.removed)
-                    .min(operator_counts.transferred)
+                operator_counts.added.min(operator_counts.removed).min(operator_counts.transferred)
                     > seed_count / 3
             }
             OperatorTasks::ReplaceDisks => operator_counts.readmitted > seed_count / 3,
@@ -151,25 +145,14 @@ fn replay_instructions<A: Algorithm>(
 #[doc(alias = "assert_deterministic")]
 pub fn repeats<A: Algorithm>(seeds: Range<u64>) {
     let hash_runs = || -> Vec<_> {
-        let outcomes = seeds
-            .clone()
-            .map(|seed| run::<A>(seed, &Settings::default()));
-        outcomes
-            .map(|outcome| (outcome.trace_hash, outcome.events))
-            .collect()
+        let outcomes = seeds.clone().map(|seed| run::<A>(seed, &Settings::default()));
+        outcomes.map(|outcome| (outcome.trace_hash, outcome.events)).collect()
     };
     let (mut first_hashes, second_hashes) = (hash_runs(), hash_runs());
-    assert_eq!(
-        first_hashes, second_hashes,
-        "a seed took other steps the second time"
-    );
+    assert_eq!(first_hashes, second_hashes, "a seed took other steps the second time");
     first_hashes.sort_unstable();
     first_hashes.dedup();
-    assert_eq!(
-        first_hashes.len(),
-        second_hashes.len(),
-        "different seeds took the same steps"
-    );
+    assert_eq!(first_hashes.len(), second_hashes.len(), "different seeds took the same steps");
 }
 
 /// The first of `seeds` that breaks a property, and the name of that property. For tests that plant a bug with

@@ -76,9 +76,7 @@ fn row_y(row: usize) -> i64 {
 }
 
 fn escape(text: &str) -> String {
-    text.replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
 /// Shortens a label by dropping field names and truncating it.
@@ -143,11 +141,8 @@ impl<'a> Diagram<'a> {
 
     /// Draws a label to the right or left of a node's line.
     fn draw_label(&mut self, node: NodeId, row: usize, class: &str, is_on_right: bool, text: &str) {
-        let (text_x, anchor) = if is_on_right {
-            (node_x(node) + 9, "start")
-        } else {
-            (node_x(node) - 9, "end")
-        };
+        let (text_x, anchor) =
+            if is_on_right { (node_x(node) + 9, "start") } else { (node_x(node) - 9, "end") };
         let _ = write!(
             self.texts_svg,
             "<text class=\"halo {class}\" x=\"{text_x}\" y=\"{}\" text-anchor=\"{anchor}\">{}</text>",
@@ -189,13 +184,7 @@ impl<'a> Diagram<'a> {
         let node = event.node;
         match &event.what {
             What::Note(text) => self.draw_step(row, text),
-            What::Sent {
-                id,
-                to,
-                text,
-                early,
-                ..
-            } => {
+            What::Sent { id, to, text, early, .. } => {
                 let is_on_right = *to >= node;
                 if early.is_some() {
                     let (cx, cy) = (node_x(node), row_y(row));
@@ -222,10 +211,7 @@ impl<'a> Diagram<'a> {
             What::Lost { id, to, .. } => {
                 if let Some((sent_row, from)) = self.send_positions.get(id).copied() {
                     let (from, to) = ((node_x(from), row_y(sent_row)), (node_x(*to), row_y(row)));
-                    let end = (
-                        from.0 + (to.0 - from.0) * 2 / 3,
-                        from.1 + (to.1 - from.1) * 2 / 3,
-                    );
+                    let end = (from.0 + (to.0 - from.0) * 2 / 3, from.1 + (to.1 - from.1) * 2 / 3);
                     self.draw_line("lost", from, end);
                     self.draw_cross(end, 4);
                 }
@@ -281,11 +267,7 @@ impl<'a> Diagram<'a> {
 
     fn draw_step(&mut self, row: usize, text: &str) {
         let (center_y, width) = (row_y(row), self.width());
-        self.draw_line(
-            "rule",
-            (8, center_y - ROW_HEIGHT / 2),
-            (width, center_y - ROW_HEIGHT / 2),
-        );
+        self.draw_line("rule", (8, center_y - ROW_HEIGHT / 2), (width, center_y - ROW_HEIGHT / 2));
         let text = match text.char_indices().nth(48) {
             None => escape(text),
             Some((end, _)) => format!("{}…", escape(&text[..end])),
@@ -364,11 +346,7 @@ mod tests {
         let at = Time::ZERO;
         let a = NodeId(1);
         let b = NodeId(2);
-        let event_at = |node, kind| TraceEvent {
-            at,
-            node,
-            what: kind,
-        };
+        let event_at = |node, kind| TraceEvent { at, node, what: kind };
         let sent = |id, kind: &'static str| What::Sent {
             id,
             to: b,
@@ -381,31 +359,9 @@ mod tests {
             event_at(a, sent(1, "One")),
             event_at(a, sent(2, "Two")),
             event_at(a, sent(3, "Three")),
-            event_at(
-                b,
-                What::Received {
-                    id: 1,
-                    from: a,
-                    text: "One".into(),
-                },
-            ),
-            event_at(
-                a,
-                What::Lost {
-                    id: 2,
-                    from: a,
-                    to: b,
-                    kind: "Two",
-                },
-            ),
-            event_at(
-                b,
-                What::Wrote {
-                    lsn: Lsn(1),
-                    text: "R".into(),
-                    forced: true,
-                },
-            ),
+            event_at(b, What::Received { id: 1, from: a, text: "One".into() }),
+            event_at(a, What::Lost { id: 2, from: a, to: b, kind: "Two" }),
+            event_at(b, What::Wrote { lsn: Lsn(1), text: "R".into(), forced: true }),
             event_at(b, What::Synced { upto: Lsn(1) }),
             event_at(b, What::Crashed { kept: 0, lost: 1 }),
         ];

@@ -29,40 +29,16 @@ pub enum What {
     /// A message arrives.
     Received { id: u64, from: NodeId, text: String },
     /// A message is sent.
-    Sent {
-        id: u64,
-        to: NodeId,
-        kind: &'static str,
-        text: String,
-        early: Option<Early>,
-    },
+    Sent { id: u64, to: NodeId, kind: &'static str, text: String, early: Option<Early> },
     /// A message waits for the disk.
-    Held {
-        to: NodeId,
-        text: String,
-        after: Lsn,
-    },
+    Held { to: NodeId, text: String, after: Lsn },
     /// A message is lost. The event belongs to its sender.
-    Lost {
-        id: u64,
-        from: NodeId,
-        to: NodeId,
-        kind: &'static str,
-    },
+    Lost { id: u64, from: NodeId, to: NodeId, kind: &'static str },
     /// A message is duplicated.
     #[doc(alias = "Duplicated")]
-    Doubled {
-        id: u64,
-        from: NodeId,
-        to: NodeId,
-        kind: &'static str,
-    },
+    Doubled { id: u64, from: NodeId, to: NodeId, kind: &'static str },
     /// A record is written.
-    Wrote {
-        lsn: Lsn,
-        text: String,
-        forced: bool,
-    },
+    Wrote { lsn: Lsn, text: String, forced: bool },
     /// Records up to `upto` are durable.
     Synced { upto: Lsn },
     /// The protocol reports an event to the application.
@@ -84,9 +60,7 @@ impl fmt::Display for What {
             Self::Note(text) => f.write_str(text),
             Self::Input(text) => write!(f, "<< {text}"),
             Self::Received { from, text, .. } => write!(f, "<- {}  {text}", name(*from)),
-            Self::Sent {
-                to, text, early, ..
-            } => {
+            Self::Sent { to, text, early, .. } => {
                 write!(f, "-> {}  {text}", name(*to))?;
                 match early {
                     None => Ok(()),
@@ -104,11 +78,7 @@ impl fmt::Display for What {
                 }
             }
             Self::Held { to, text, after } => {
-                write!(
-                    f,
-                    "=| {}  {text}  (held until record {after} is on disk)",
-                    name(*to)
-                )
+                write!(f, "=| {}  {text}  (held until record {after} is on disk)", name(*to))
             }
             Self::Lost { to, kind, .. } => write!(f, "-x {}  {kind} is lost", name(*to)),
             Self::Doubled { to, kind, .. } => {
@@ -123,10 +93,7 @@ impl fmt::Display for What {
             Self::Answered(text) => write!(f, ">> answer {text}"),
             Self::Crashed { kept: 0, lost: 0 } => f.write_str("## crashes"),
             Self::Crashed { kept, lost } => {
-                write!(
-                    f,
-                    "## crashes; of what was not synced {kept} stay, {lost} are lost"
-                )
+                write!(f, "## crashes; of what was not synced {kept} stay, {lost} are lost")
             }
             Self::Restarted { boot, records } => {
                 write!(f, "## starts, run {boot}, from {records} records")

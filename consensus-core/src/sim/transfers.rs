@@ -98,28 +98,17 @@ impl Transfers {
                 delta = rng.within(0..=4) as i64 - 2;
                 writers.push(node);
             }
-            updates.push(Update {
-                node,
-                account,
-                delta,
-            });
+            updates.push(Update { node, account, delta });
         }
         // The first writer offsets all others, so that shared and witness accounts each sum to
         // zero.
         if let Some((first_writer, other_writers)) = writers.split_first() {
             let delta_sum: i64 = updates.iter().map(|update| update.delta).sum();
-            if let Some(update) = updates
-                .iter_mut()
-                .find(|update| update.node == *first_writer)
-            {
+            if let Some(update) = updates.iter_mut().find(|update| update.node == *first_writer) {
                 update.delta -= delta_sum;
             }
             let account = FIRST_WITNESS_ACCOUNT + transfer_index;
-            let witness_update = |node: &NodeId, delta| Update {
-                node: *node,
-                account,
-                delta,
-            };
+            let witness_update = |node: &NodeId, delta| Update { node: *node, account, delta };
             // A sole writer moves money between two witness accounts.
             let sole_writer_credit = if other_writers.is_empty() { 1 } else { 0 };
             updates.push(witness_update(
@@ -146,11 +135,7 @@ impl Transfers {
     fn check_transfer(&self, transfer_index: usize, transfer: &Transfer) -> Result<(), Violation> {
         let account = FIRST_WITNESS_ACCOUNT + transfer_index as u64;
         let mut nodes_by_effect = (Vec::new(), Vec::new());
-        for update in transfer
-            .updates
-            .iter()
-            .filter(|update| update.account == account)
-        {
+        for update in transfer.updates.iter().filter(|update| update.account == account) {
             let audit = self.audits.get(&update.node);
             match audit.and_then(|audit| audit.balance_changes.get(&account)) {
                 Some(change) if *change == update.delta => nodes_by_effect.0.push(update.node),
@@ -191,18 +176,13 @@ impl Transfers {
         let mut expected_changes: BTreeMap<(NodeId, u64), i64> = BTreeMap::new();
         for (transfer_index, transfer) in self.transfers.iter().enumerate() {
             let account = FIRST_WITNESS_ACCOUNT + transfer_index as u64;
-            let witness = transfer
-                .updates
-                .iter()
-                .find(|update| update.account == account);
+            let witness = transfer.updates.iter().find(|update| update.account == account);
             let is_applied = witness.is_some_and(|witness| {
                 let audit = self.audits.get(&witness.node);
                 audit.is_some_and(|audit| audit.balance_changes.contains_key(&account))
             });
             for update in transfer.updates.iter().filter(|_| is_applied) {
-                *expected_changes
-                    .entry((update.node, update.account))
-                    .or_default() += update.delta;
+                *expected_changes.entry((update.node, update.account)).or_default() += update.delta;
             }
         }
         expected_changes.retain(|_, change| *change != 0);
@@ -210,10 +190,7 @@ impl Transfers {
             .audits
             .iter()
             .flat_map(|(node, audit)| {
-                audit
-                    .balance_changes
-                    .iter()
-                    .map(|(account, change)| ((*node, *account), *change))
+                audit.balance_changes.iter().map(|(account, change)| ((*node, *account), *change))
             })
             .collect();
         if expected_changes == actual_changes {
@@ -259,23 +236,13 @@ impl Workload for Transfers {
 
     fn answered(&mut self, client: u32, _now: Time, response: &Answer) {
         let Some(Some(transfer_index)) = self.pending_transfers.remove(&client) else {
-            if let Some(Outcome::Holdings {
-                node,
-                changed,
-                prepared,
-                locks,
-            }) = decode_outcome(response)
+            if let Some(Outcome::Holdings { node, changed, prepared, locks }) =
+                decode_outcome(response)
             {
-                let balance_changes = changed
-                    .iter()
-                    .map(|update| (update.account, update.delta))
-                    .collect();
+                let balance_changes =
+                    changed.iter().map(|update| (update.account, update.delta)).collect();
                 let prepared_count = prepared.len();
-                let audit = Audit {
-                    balance_changes,
-                    prepared_count,
-                    lock_count: locks,
-                };
+                let audit = Audit { balance_changes, prepared_count, lock_count: locks };
                 self.audits.insert(node, audit);
             }
             return;
@@ -312,18 +279,14 @@ impl Workload for Transfers {
     fn is_done(&self, response: &Answer) -> bool {
         match decode_outcome(response) {
             Some(Outcome::Aborted { reason, .. }) => !is_transient(&reason),
-            Some(Outcome::Holdings {
-                prepared, locks, ..
-            }) => prepared.is_empty() && locks == 0,
+            Some(Outcome::Holdings { prepared, locks, .. }) => prepared.is_empty() && locks == 0,
             _ => true,
         }
     }
 
     fn judge(&self) -> Result<Vec<(&'static str, u64)>, Violation> {
-        if let Some((node, audit)) = self
-            .audits
-            .iter()
-            .find(|(_, audit)| audit.prepared_count > 0 || audit.lock_count > 0)
+        if let Some((node, audit)) =
+            self.audits.iter().find(|(_, audit)| audit.prepared_count > 0 || audit.lock_count > 0)
         {
             let detail = format!(
                 "node {node} holds {} locks and {} prepared transactions in the end",
@@ -339,10 +302,7 @@ impl Workload for Transfers {
             self.check_transfer(transfer_index, transfer)?;
         }
         self.check_sums()?;
-        let changes = self
-            .audits
-            .values()
-            .flat_map(|audit| audit.balance_changes.values());
+        let changes = self.audits.values().flat_map(|audit| audit.balance_changes.values());
         conserved(0, changes.map(|change| i128::from(*change)), [])
             .map_err(|error| violation("conserved_totals", error.to_string()))?;
         let transfer_count = self.transfers.len() as u64;
@@ -378,43 +338,29 @@ mod tests {
         let mut rng = Chance::new(1, 1);
         let mut transfers = Transfers::draw(&nodes, &mut rng);
         (transfers.all_nodes_percent, transfers.read_only_percent) = (100, 0);
-        let transaction = Transaction {
-            coordinator: NodeId(1),
-            boot: Boot(1),
-            sequence: 1,
-        };
+        let transaction = Transaction { coordinator: NodeId(1), boot: Boot(1), sequence: 1 };
         for is_committed in commit_flags {
             transfers.next(0, Time::ZERO, &mut rng);
             let reason = Bytes::from_static(refusal::FUNDS);
             let outcome = match is_committed {
                 true => Outcome::Committed { transaction },
-                false => Outcome::Aborted {
-                    transaction,
-                    reason,
-                },
+                false => Outcome::Aborted { transaction, reason },
             };
             transfers.answered(0, Time::ZERO, &Answer::Done(encode(&outcome)));
         }
         for (node, transfer_indexes) in applied_by_node {
             let node = NodeId(*node);
             let mut change_by_account: BTreeMap<u64, i64> = BTreeMap::new();
-            let applied_transfers = transfer_indexes
-                .iter()
-                .map(|index| &transfers.transfers[*index]);
+            let applied_transfers =
+                transfer_indexes.iter().map(|index| &transfers.transfers[*index]);
             for update in applied_transfers
                 .flat_map(|transfer| &transfer.updates)
                 .filter(|update| update.node == node)
             {
                 *change_by_account.entry(update.account).or_default() += update.delta;
             }
-            let changes = change_by_account
-                .into_iter()
-                .filter(|(_, delta)| *delta != 0);
-            let updates = changes.map(|(account, delta)| Update {
-                node,
-                account,
-                delta,
-            });
+            let changes = change_by_account.into_iter().filter(|(_, delta)| *delta != 0);
+            let updates = changes.map(|(account, delta)| Update { node, account, delta });
             let holdings = Outcome::Holdings {
                 node,
                 changed: updates.collect(),
@@ -424,10 +370,7 @@ mod tests {
             transfers.ask(0, Time::ZERO, Bytes::new());
             transfers.answered(0, Time::ZERO, &Answer::Done(encode(&holdings)));
         }
-        transfers
-            .judge()
-            .map(|_| ())
-            .map_err(|violation| violation.property)
+        transfers.judge().map(|_| ()).map_err(|violation| violation.property)
     }
 
     #[test]
@@ -437,26 +380,17 @@ mod tests {
 
     #[test]
     fn half_a_transfer_is_found() {
-        assert_eq!(
-            verdict(&[true, false], &[(1, &[0]), (2, &[])]),
-            Err("atomicity")
-        );
+        assert_eq!(verdict(&[true, false], &[(1, &[0]), (2, &[])]), Err("atomicity"));
     }
 
     #[test]
     fn a_transfer_done_twice_is_found() {
-        assert_eq!(
-            verdict(&[true], &[(1, &[0, 0]), (2, &[0])]),
-            Err("exactly_once")
-        );
+        assert_eq!(verdict(&[true], &[(1, &[0, 0]), (2, &[0])]), Err("exactly_once"));
     }
 
     #[test]
     fn a_misreported_outcome_is_found() {
-        assert_eq!(
-            verdict(&[false], &[(1, &[0]), (2, &[0])]),
-            Err("told_is_done")
-        );
+        assert_eq!(verdict(&[false], &[(1, &[0]), (2, &[0])]), Err("told_is_done"));
         assert_eq!(verdict(&[true], &[(1, &[]), (2, &[])]), Err("told_is_done"));
     }
 }

@@ -118,8 +118,7 @@ impl KeyValue {
 
     fn record_invocation(&mut self, client: u32, now: Time, operation: kv::Operation) -> Bytes {
         let body = kv::encode(&operation);
-        self.pending_entry_indexes
-            .insert(client, self.history.len());
+        self.pending_entry_indexes.insert(client, self.history.len());
         self.history.push(Some(Entry {
             client,
             invoked: now,
@@ -141,16 +140,9 @@ impl Workload for KeyValue {
         let operation = if percentile < self.write_percent {
             kv::Operation::Put { key, value }
         } else if percentile < self.write_percent + self.cas_percent {
-            let expected_version = self
-                .known_versions
-                .get(&(client, key_number))
-                .copied()
-                .unwrap_or_default();
-            kv::Operation::CompareAndSet {
-                key,
-                expected: expected_version,
-                value,
-            }
+            let expected_version =
+                self.known_versions.get(&(client, key_number)).copied().unwrap_or_default();
+            kv::Operation::CompareAndSet { key, expected: expected_version, value }
         } else {
             kv::Operation::Get { key }
         };
@@ -191,11 +183,7 @@ impl Workload for KeyValue {
 
     fn closing(&self) -> Vec<Bytes> {
         (0..self.key_count)
-            .map(|key_number| {
-                kv::encode(&kv::Operation::Get {
-                    key: Self::key(key_number),
-                })
-            })
+            .map(|key_number| kv::encode(&kv::Operation::Get { key: Self::key(key_number) }))
             .collect()
     }
 
@@ -228,10 +216,7 @@ impl Workload for KeyValue {
             .and_then(|report| linearizable::check_versions(&history).map(|()| report));
         match check_result {
             Ok(report) => Ok(alloc::vec![("linearizability", report.operations as u64)]),
-            Err(error) => Err(Violation {
-                property: "linearizability",
-                detail: error.to_string(),
-            }),
+            Err(error) => Err(Violation { property: "linearizability", detail: error.to_string() }),
         }
     }
 }
@@ -261,11 +246,8 @@ mod tests {
     #[test]
     fn two_writes_with_one_version_are_a_violation() {
         let mut rng = Chance::new(1, 1);
-        let mut workload = KeyValue {
-            key_count: 1,
-            write_percent: 100,
-            ..KeyValue::draw(&mut rng)
-        };
+        let mut workload =
+            KeyValue { key_count: 1, write_percent: 100, ..KeyValue::draw(&mut rng) };
         for position in 1..=2 {
             let time = Time::from_nanos(10 * position);
             workload.next(0, time, &mut rng);

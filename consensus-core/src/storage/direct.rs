@@ -26,11 +26,7 @@ impl Appender {
     /// `file` must be open for [direct writes](super::wal::FileSystem::open_direct), and contain
     /// only `contents` followed by zeros.
     pub(super) fn new(file: Option<Box<dyn LogFile>>, contents: &[u8]) -> Self {
-        Self {
-            file,
-            tail: partial_block(contents).to_vec(),
-            buffer: AlignedBuffer::default(),
-        }
+        Self { file, tail: partial_block(contents).to_vec(), buffer: AlignedBuffer::default() }
     }
 
     /// Writes `pieces` at `offset`, where the last append ended, and pads with zeros up to `end`, a

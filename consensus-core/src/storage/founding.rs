@@ -95,11 +95,7 @@ impl Founding {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(source) => {
                 let operation = "read";
-                return Err(OpenError::Io {
-                    operation,
-                    file,
-                    source,
-                });
+                return Err(OpenError::Io { operation, file, source });
             }
         };
         let text = str::from_utf8(&bytes).unwrap_or_default();
@@ -115,12 +111,7 @@ impl Founding {
             };
             let (file, problem) = (file.clone(), [problem, remedy].concat());
             let (offset, lost) = (0, None);
-            Damage {
-                file,
-                offset,
-                what: problem,
-                lost,
-            }
+            Damage { file, offset, what: problem, lost }
         };
         let (body, checksum) = text
             .trim_end()
@@ -131,11 +122,9 @@ impl Founding {
         }
         match Self::parse(body) {
             Ok(bootstrap) => Ok(Some(bootstrap)),
-            Err(Some(version)) => Err(OpenError::Version {
-                file,
-                found: version,
-                known: FORMAT_VERSION,
-            }),
+            Err(Some(version)) => {
+                Err(OpenError::Version { file, found: version, known: FORMAT_VERSION })
+            }
             Err(None) => Err(damage_error("it cannot be parsed").into()),
         }
     }
@@ -210,12 +199,7 @@ impl Founding {
     /// Any I/O error.
     pub fn write(&self, file_system: &dyn FileSystem, dir: &Path) -> io::Result<()> {
         let temp_path = dir.join(TEMP_FILE_NAME);
-        super::replace_file(
-            file_system,
-            &temp_path,
-            &Self::file(dir),
-            self.serialize().as_bytes(),
-        )
+        super::replace_file(file_system, &temp_path, &Self::file(dir), self.serialize().as_bytes())
     }
 }
 
@@ -242,17 +226,10 @@ mod tests {
 
     #[test]
     fn file_round_trips() {
-        for initial_members in [
-            sample_bootstrap().founders,
-            Founders::Unknown,
-            Founders::InLog,
-        ] {
+        for initial_members in [sample_bootstrap().founders, Founders::Unknown, Founders::InLog] {
             for protocol in [Some("paxos".to_owned()), Some("My Log".to_owned()), None] {
-                let bootstrap = Founding {
-                    protocol,
-                    founders: initial_members.clone(),
-                    ..sample_bootstrap()
-                };
+                let bootstrap =
+                    Founding { protocol, founders: initial_members.clone(), ..sample_bootstrap() };
                 let text = bootstrap.serialize();
                 let (body, _) = text.rsplit_once("checksum").expect("it has one");
                 assert_eq!(Founding::parse(body), Ok(bootstrap));

@@ -69,10 +69,7 @@ mod tests {
         append.push(|out| out.push(1));
         append.push(|_| {});
         disk.append(append);
-        assert_eq!(
-            *completion.0.lock().expect("one thread"),
-            [(GroupId(2), Lsn(6))]
-        );
+        assert_eq!(*completion.0.lock().expect("one thread"), [(GroupId(2), Lsn(6))]);
         assert_eq!(disk.backlog(), 0);
     }
 }

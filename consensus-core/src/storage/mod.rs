@@ -51,30 +51,20 @@ impl Append {
     /// An empty batch whose first record will be `first_lsn`.
     #[must_use]
     pub const fn new(group: GroupId, first_lsn: Lsn) -> Self {
-        Self {
-            group,
-            first: first_lsn,
-            bytes: Vec::new(),
-            ends: Vec::new(),
-            forced: false,
-        }
+        Self { group, first: first_lsn, bytes: Vec::new(), ends: Vec::new(), forced: false }
     }
 
     /// Like [`new`](Self::new), but clears and reuses `buffer`, such as one from [`Disk::buffer`].
     #[must_use]
     pub fn in_buffer(group: GroupId, first_lsn: Lsn, mut buffer: Vec<u8>) -> Self {
         buffer.clear();
-        Self {
-            bytes: buffer,
-            ..Self::new(group, first_lsn)
-        }
+        Self { bytes: buffer, ..Self::new(group, first_lsn) }
     }
 
     /// Adds a record by letting `encode` write its bytes.
     pub fn push(&mut self, encode: impl FnOnce(&mut Vec<u8>)) {
         encode(&mut self.bytes);
-        self.ends
-            .push(u32::try_from(self.bytes.len()).expect("a batch is bounded by the driver"));
+        self.ends.push(u32::try_from(self.bytes.len()).expect("a batch is bounded by the driver"));
     }
 
     /// The number of records.

@@ -26,12 +26,7 @@ pub struct GroupRecords(Source);
 #[derive(Clone)]
 enum Source {
     Memory(Vec<Recovered>),
-    Disk {
-        reader: Arc<dyn RecordReader>,
-        group: GroupId,
-        first: Lsn,
-        last: Lsn,
-    },
+    Disk { reader: Arc<dyn RecordReader>, group: GroupId, first: Lsn, last: Lsn },
 }
 
 impl Default for GroupRecords {
@@ -59,12 +54,7 @@ impl GroupRecords {
     /// The unreleased records of `group` up to `last_lsn`, all of which must be durable.
     #[must_use]
     pub fn on_disk(reader: Arc<dyn RecordReader>, group: GroupId, last_lsn: Lsn) -> Self {
-        Self(Source::Disk {
-            first: reader.first(group),
-            reader,
-            group,
-            last: last_lsn,
-        })
+        Self(Source::Disk { first: reader.first(group), reader, group, last: last_lsn })
     }
 
     /// The LSN of the oldest record. `None` if there are no records.
@@ -109,12 +99,9 @@ impl GroupRecords {
     pub fn iter(&self) -> impl Iterator<Item = Result<Recovered, DiskFailure>> + '_ {
         let records: Box<dyn Iterator<Item = _>> = match &self.0 {
             Source::Memory(records) => Box::new(records.iter().cloned().map(Ok)),
-            Source::Disk {
-                reader,
-                group,
-                first,
-                last,
-            } => Box::new(stream_records(&**reader, *group, *first, *last)),
+            Source::Disk { reader, group, first, last } => {
+                Box::new(stream_records(&**reader, *group, *first, *last))
+            }
         };
         records
     }
@@ -135,9 +122,7 @@ fn stream_records(
             if buffered_records.len() == 0 {
                 buffered_records = reader.read(group, next_lsn)?.into_iter();
             }
-            let record = buffered_records
-                .next()
-                .filter(|record| record.lsn == next_lsn);
+            let record = buffered_records.next().filter(|record| record.lsn == next_lsn);
             record.ok_or_else(|| DiskFailure::Broken {
                 operation: "read",
                 file: format!("the log of group {group}"),

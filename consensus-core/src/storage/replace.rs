@@ -47,8 +47,7 @@ impl Files<'_> {
     ) -> Result<(), Failure> {
         write_all(file, bytes, 0).map_err(failed_at(Step::Write))?;
         file.sync().map_err(failed_at(Step::Sync))?;
-        self.rename(temp_path, target)
-            .map_err(failed_at(Step::Rename))?;
+        self.rename(temp_path, target).map_err(failed_at(Step::Rename))?;
         let sync_result = self.sync_parent(target, false);
         sync_result.map_err(|(_, error)| (Step::SyncDir, error))
     }

@@ -32,10 +32,7 @@ impl UnlinkedFile {
 
     /// Frees `bytes`, and returns the rest of the file. After an error it frees everything.
     pub(super) fn shrink(mut self, bytes: u64) -> Option<Self> {
-        self.length = self
-            .length
-            .checked_sub(bytes)
-            .filter(|remaining_len| *remaining_len > 0)?;
+        self.length = self.length.checked_sub(bytes).filter(|remaining_len| *remaining_len > 0)?;
         self.file.set_len(self.length).ok()?;
         Some(self)
     }

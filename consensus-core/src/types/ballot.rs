@@ -22,11 +22,7 @@ pub struct Ballot {
 
 impl Ballot {
     /// Lower than every ballot that a node can own.
-    pub const ZERO: Self = Self {
-        round: 0,
-        node: NodeId(0),
-        boot: Boot(0),
-    };
+    pub const ZERO: Self = Self { round: 0, node: NodeId(0), boot: Boot(0) };
 
     /// Rounds at or above this limit come from a faulty or hostile peer and are rejected: a node
     /// that adopted such a round could never exceed it.
@@ -36,11 +32,7 @@ impl Ballot {
     #[inline]
     #[must_use]
     pub const fn first(node: NodeId, boot: Boot) -> Self {
-        Self {
-            round: 1,
-            node,
-            boot,
-        }
+        Self { round: 1, node, boot }
     }
 
     /// A ballot of the same owner in the first round above both `self` and `seen_ballot`. Returns `None`
@@ -66,11 +58,7 @@ impl fmt::Display for Ballot {
     /// `7.2.3`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.round, self.node)?;
-        if self.boot.0 > 1 {
-            write!(f, ".{}", self.boot)
-        } else {
-            Ok(())
-        }
+        if self.boot.0 > 1 { write!(f, ".{}", self.boot) } else { Ok(()) }
     }
 }
 
@@ -91,10 +79,7 @@ impl Epoch {
     #[inline]
     #[must_use]
     pub const fn of_term(term: u64) -> Self {
-        Self {
-            round: term,
-            owner: 0,
-        }
+        Self { round: term, owner: 0 }
     }
 
     /// The Raft term, or the round of the ballot.
@@ -126,10 +111,7 @@ impl Epoch {
     #[inline]
     #[must_use]
     pub const fn from_words(words: [u64; 2]) -> Self {
-        Self {
-            round: words[0],
-            owner: words[1],
-        }
+        Self { round: words[0], owner: words[1] }
     }
 }
 
@@ -145,10 +127,6 @@ impl From<Ballot> for Epoch {
 
 impl fmt::Display for Epoch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.owner == 0 {
-            write!(f, "{}", self.round)
-        } else {
-            self.ballot().fmt(f)
-        }
+        if self.owner == 0 { write!(f, "{}", self.round) } else { self.ballot().fmt(f) }
     }
 }

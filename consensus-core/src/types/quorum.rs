@@ -125,9 +125,7 @@ impl Tally {
     #[inline]
     #[must_use]
     pub fn has(self, members: &Members, node: NodeId) -> bool {
-        members
-            .position(node)
-            .is_some_and(|position| self.0 & (1 << position) != 0)
+        members.position(node).is_some_and(|position| self.0 & (1 << position) != 0)
     }
 
     /// The number of members counted.
@@ -147,11 +145,7 @@ impl Tally {
 
     /// The members counted, in ascending order.
     pub fn iter(self, members: &Members) -> impl Iterator<Item = NodeId> + '_ {
-        members
-            .iter()
-            .enumerate()
-            .filter(move |(i, _)| self.0 & (1 << i) != 0)
-            .map(|(_, n)| n)
+        members.iter().enumerate().filter(move |(i, _)| self.0 & (1 << i) != 0).map(|(_, n)| n)
     }
 }
 
@@ -192,10 +186,7 @@ impl Flexible {
         let member_count = members.count();
         for size in [phase1_size, phase2_size] {
             if size == 0 || size > member_count {
-                return Err(QuorumError::Size {
-                    size,
-                    members: member_count,
-                });
+                return Err(QuorumError::Size { size, members: member_count });
             }
         }
         if phase1_size + phase2_size <= member_count {
@@ -205,22 +196,14 @@ impl Flexible {
                 members: member_count,
             });
         }
-        Ok(Self {
-            members,
-            phase1: phase1_size,
-            phase2: phase2_size,
-        })
+        Ok(Self { members, phase1: phase1_size, phase2: phase2_size })
     }
 
     /// Majorities in both phases.
     #[must_use]
     pub fn majority(members: Members) -> Self {
         let size = majority(members.count());
-        Self {
-            members,
-            phase1: size,
-            phase2: size,
-        }
+        Self { members, phase1: size, phase2: size }
     }
 
     /// All members.
@@ -272,19 +255,13 @@ impl Joint {
     /// A configuration with a single set of voters.
     #[must_use]
     pub const fn simple(members: Members) -> Self {
-        Self {
-            incoming: members,
-            outgoing: None,
-        }
+        Self { incoming: members, outgoing: None }
     }
 
     /// A joint configuration, in which both sets must agree.
     #[must_use]
     pub const fn both(incoming: Members, outgoing: Members) -> Self {
-        Self {
-            incoming,
-            outgoing: Some(outgoing),
-        }
+        Self { incoming, outgoing: Some(outgoing) }
     }
 
     /// The voters that remain after any change in progress.
@@ -340,9 +317,9 @@ impl Joint {
             values[count - majority(count)]
         };
         let incoming_value = majority_value(&self.incoming);
-        self.outgoing.as_ref().map_or(incoming_value, |outgoing| {
-            incoming_value.min(majority_value(outgoing))
-        })
+        self.outgoing
+            .as_ref()
+            .map_or(incoming_value, |outgoing| incoming_value.min(majority_value(outgoing)))
     }
 }
 
@@ -396,9 +373,7 @@ mod tests {
                 Joint::simple(three_members.clone()),
                 Joint::both(three_members.clone(), two_members),
             ] {
-                let expected = (0..4)
-                    .rev()
-                    .find(|v| voters.is_quorum(|n| value_of(n) >= *v));
+                let expected = (0..4).rev().find(|v| voters.is_quorum(|n| value_of(n) >= *v));
                 assert_eq!(Some(voters.reached(value_of)), expected);
             }
         }

@@ -41,10 +41,7 @@ impl ops::Add<Duration> for Time {
     /// Saturates at [`Time::MAX`].
     #[inline]
     fn add(self, duration: Duration) -> Self {
-        Self(
-            self.0
-                .saturating_add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)),
-        )
+        Self(self.0.saturating_add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))
     }
 }
 

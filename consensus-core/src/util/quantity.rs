@@ -67,13 +67,7 @@ const SIZE: QuantityKind = QuantityKind {
 const COUNT: QuantityKind = QuantityKind {
     name: "a count",
     example: "64 or 10k",
-    units: &[
-        ("", 1),
-        ("k", 1_000),
-        ("K", 1_000),
-        ("M", 1_000_000),
-        ("G", 1_000_000_000),
-    ],
+    units: &[("", 1), ("k", 1_000), ("K", 1_000), ("M", 1_000_000), ("G", 1_000_000_000)],
     truncates_fraction: false,
 };
 
@@ -84,9 +78,7 @@ const COUNT: QuantityKind = QuantityKind {
 pub fn duration(text: &str) -> Result<Duration, QuantityError> {
     let (number, unit) = DURATION.split(text)?;
     match unit {
-        "" => Err(QuantityError(format!(
-            "{number} has no unit; write {number}s or {number}ms"
-        ))),
+        "" => Err(QuantityError(format!("{number} has no unit; write {number}s or {number}ms"))),
         "m" => Err(QuantityError(format!(
             "`{text}` may be minutes or milliseconds; write {number}min or {number}ms"
         ))),
@@ -206,12 +198,9 @@ mod tests {
         ] {
             assert_eq!(size(text), Ok(bytes), "{text}");
         }
-        for (text, number) in [
-            ("10k", 10_000),
-            ("2.5K", 2_500),
-            ("1M", 1_000_000),
-            ("10_000", 10_000),
-        ] {
+        for (text, number) in
+            [("10k", 10_000), ("2.5K", 2_500), ("1M", 1_000_000), ("10_000", 10_000)]
+        {
             assert_eq!(count(text), Ok(number), "{text}");
         }
     }

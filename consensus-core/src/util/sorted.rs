@@ -26,9 +26,7 @@ pub struct SortedMap<K, V> {
 impl<K, V> SortedMap<K, V> {
     /// An empty map.
     pub const fn new() -> Self {
-        Self {
-            entries: Vec::new(),
-        }
+        Self { entries: Vec::new() }
     }
 
     /// The number of entries.
@@ -83,8 +81,7 @@ impl<K, V> SortedMap<K, V> {
 
     /// Keeps only the entries for which `should_keep` returns `true`.
     pub fn retain(&mut self, mut should_keep: impl FnMut(&K, &mut V) -> bool) {
-        self.entries
-            .retain_mut(|(key, value)| should_keep(key, value));
+        self.entries.retain_mut(|(key, value)| should_keep(key, value));
     }
 }
 
@@ -93,8 +90,7 @@ impl<K: Ord, V> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        self.entries
-            .binary_search_by(|(entry_key, _)| entry_key.borrow().cmp(key))
+        self.entries.binary_search_by(|(entry_key, _)| entry_key.borrow().cmp(key))
     }
 
     /// The value for `key`.
@@ -146,11 +142,7 @@ impl<K: Ord, V> SortedMap<K, V> {
     /// The entry for `key`, which may be vacant or occupied.
     pub fn entry(&mut self, key: K) -> Entry<'_, K, V> {
         let position = self.find(&key);
-        Entry {
-            entries: &mut self.entries,
-            key,
-            position,
-        }
+        Entry { entries: &mut self.entries, key, position }
     }
 }
 
@@ -312,9 +304,7 @@ pub struct SortedSet<K> {
 impl<K> SortedSet<K> {
     /// An empty set.
     pub const fn new() -> Self {
-        Self {
-            keys: SortedMap::new(),
-        }
+        Self { keys: SortedMap::new() }
     }
 
     /// The number of elements.

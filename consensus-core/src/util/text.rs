@@ -64,9 +64,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
         _ => decode_utf8(bytes)?,
     };
     if let Some(offset) = text.find('\0') {
-        return Err(TextError::Binary {
-            line: line_number(text.as_bytes(), offset),
-        });
+        return Err(TextError::Binary { line: line_number(text.as_bytes(), offset) });
     }
     let mut normalized_text = String::with_capacity(text.len());
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
@@ -95,16 +93,12 @@ fn decode_utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Result<String
     let (pairs, odd_byte) = bytes.as_chunks::<2>();
     let mut text = String::with_capacity(pairs.len());
     for character in char::decode_utf16(pairs.iter().copied().map(to_code_unit)) {
-        let utf16_error = |_| TextError::Utf16 {
-            line: line_number(text.as_bytes(), text.len()),
-        };
+        let utf16_error = |_| TextError::Utf16 { line: line_number(text.as_bytes(), text.len()) };
         text.push(character.map_err(utf16_error)?);
     }
     match odd_byte {
         [] => Ok(text),
-        _ => Err(TextError::Utf16 {
-            line: line_number(text.as_bytes(), text.len()),
-        }),
+        _ => Err(TextError::Utf16 { line: line_number(text.as_bytes(), text.len()) }),
     }
 }
 
@@ -198,10 +192,7 @@ mod tests {
             PLAIN_TEXT.replace('\n', "\r\n").into_bytes(),
             PLAIN_TEXT.replace('\n', "\r").into_bytes(),
             PLAIN_TEXT.replace('\n', " \t\u{a0}\n").into_bytes(),
-            PLAIN_TEXT
-                .replace('"', "”")
-                .replace(' ', "\u{a0}")
-                .into_bytes(),
+            PLAIN_TEXT.replace('"', "”").replace(' ', "\u{a0}").into_bytes(),
         ] {
             assert_eq!(read(&encoded).as_deref(), Ok(PLAIN_TEXT), "{encoded:?}");
         }
@@ -222,10 +213,7 @@ mod tests {
 
     #[test]
     fn pasted_word_is_reduced_to_its_visible_text() {
-        assert_eq!(
-            visible("\u{202a}10.0.0.2\u{200b}:4700\u{feff}"),
-            "10.0.0.2:4700"
-        );
+        assert_eq!(visible("\u{202a}10.0.0.2\u{200b}:4700\u{feff}"), "10.0.0.2:4700");
         assert_eq!(visible("ä b\u{a0}c"), "ä b\u{a0}c");
     }
 

@@ -153,10 +153,7 @@ impl Decoder {
     #[inline]
     pub fn byte(&mut self, field: &'static str) -> Result<u8, DecodeError> {
         let Some(byte) = self.bytes.first().copied() else {
-            return Err(DecodeError::Truncated {
-                what: field,
-                missing: 1,
-            });
+            return Err(DecodeError::Truncated { what: field, missing: 1 });
         };
         self.bytes.advance(1);
         Ok(byte)
@@ -364,9 +361,7 @@ impl Field for bool {
         match input.byte("truth value")? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(DecodeError::OutOfRange {
-                what: "truth value",
-            }),
+            _ => Err(DecodeError::OutOfRange { what: "truth value" }),
         }
     }
 }
@@ -436,11 +431,7 @@ impl<T: Field> Field for Option<T> {
     }
     #[inline]
     fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(if bool::take(input)? {
-            Some(T::take(input)?)
-        } else {
-            None
-        })
+        Ok(if bool::take(input)? { Some(T::take(input)?) } else { None })
     }
 }
 

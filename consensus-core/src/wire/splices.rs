@@ -20,10 +20,7 @@ pub struct Splices {
 impl Splices {
     /// Shares payloads from `bytes_min` on, for an encoding that stays in memory.
     pub(crate) fn with_bytes_min(bytes_min: usize) -> Self {
-        Self {
-            bytes_min: Some(bytes_min),
-            ..Self::default()
-        }
+        Self { bytes_min: Some(bytes_min), ..Self::default() }
     }
 
     /// The size of the shortest payload that is not copied.
@@ -96,16 +93,9 @@ mod tests {
             let mut commands = Commands::default();
             (1..=3).for_each(|fill| commands.push(&vec![fill; payload_len]));
             let (first_index, value) = (Index(1), Bytes::from(vec![7; payload_len]));
-            let run = commands.place(Place {
-                first: first_index,
-                ..Place::default()
-            });
+            let run = commands.place(Place { first: first_index, ..Place::default() });
             let run = run.cut(Index(2)..Index(3)).expect("it has that entry");
-            let message = Message::Both {
-                run,
-                value,
-                last: 5,
-            };
+            let message = Message::Both { run, value, last: 5 };
             let (mut plain_encoding, mut spliced_encoding, mut splices) =
                 (vec![1], vec![1], Splices::default());
             message.encode(&mut plain_encoding);

@@ -3,11 +3,7 @@
 mod contract_atomic_commit {
     use consensus_core::contract::atomic_commit::*;
     fn transaction(it: Transaction) {
-        let Transaction {
-            coordinator,
-            boot,
-            sequence,
-        } = it;
+        let Transaction { coordinator, boot, sequence } = it;
     }
     fn outcome(it: Outcome) {
         match it {
@@ -37,10 +33,7 @@ mod contract_atomic_commit {
             Request::Checkpoint { state } => {}
             Request::FoundPrepared { transactions } => {}
             Request::Inquire { token, transaction } => {}
-            Request::DecideByHand {
-                transaction,
-                outcome,
-            } => {}
+            Request::DecideByHand { transaction, outcome } => {}
             Request::ListInDoubt { token } => {}
             Request::AcknowledgeDamage { transaction } => {}
         }
@@ -53,26 +46,11 @@ mod contract_atomic_commit {
             Event::Recovered { transaction, redo } => {}
             Event::Commit { transaction, redo } => {}
             Event::Abort { transaction } => {}
-            Event::Ended {
-                token,
-                transaction,
-                outcome,
-                reason,
-            } => {}
+            Event::Ended { token, transaction, outcome, reason } => {}
             Event::Forgotten { token, transaction } => {}
-            Event::Blocked {
-                transaction,
-                waiting_for,
-            } => {}
-            Event::InDoubt {
-                token,
-                transactions,
-            } => {}
-            Event::Damage {
-                transaction,
-                by_hand,
-                truth,
-            } => {}
+            Event::Blocked { transaction, waiting_for } => {}
+            Event::InDoubt { token, transactions } => {}
+            Event::Damage { transaction, by_hand, truth } => {}
             Event::Rejected { token, reason } => {}
         }
     }
@@ -85,11 +63,7 @@ mod contract_register {
     }
     fn request(it: Request) {
         match it {
-            Request::Propose {
-                token,
-                instance,
-                value,
-            } => {}
+            Request::Propose { token, instance, value } => {}
             Request::Read { token, key } => {}
             Request::Cancel { token } => {}
             Request::Forget { instance } => {}
@@ -97,23 +71,9 @@ mod contract_register {
     }
     fn event(it: Event) {
         match it {
-            Event::Chosen {
-                token,
-                instance,
-                value,
-            } => {}
-            Event::Newest {
-                token,
-                key,
-                version,
-                value,
-            } => {}
-            Event::Superseded {
-                token,
-                instance,
-                by,
-                offered,
-            } => {}
+            Event::Chosen { token, instance, value } => {}
+            Event::Newest { token, key, version, value } => {}
+            Event::Superseded { token, instance, by, offered } => {}
             Event::Undecided { token } => {}
             Event::Rejected { token, reason } => {}
         }
@@ -138,11 +98,7 @@ mod contract_replicated_log {
     fn event(it: Event) {
         match it {
             Event::Committed(_) => {}
-            Event::Appended {
-                token,
-                first,
-                epoch,
-            } => {}
+            Event::Appended { token, first, epoch } => {}
             Event::ReadReady { token, index } => {}
             Event::LeaderChanged { epoch, leader } => {}
             Event::MembersChanged { index, members } => {}
@@ -161,28 +117,13 @@ mod contract_replicated_log {
         }
     }
     fn member(it: Member) {
-        let Member {
-            node,
-            disk,
-            context,
-        } = it;
+        let Member { node, disk, context } = it;
     }
     fn membership(it: Membership) {
-        let Membership {
-            voters,
-            outgoing,
-            learners,
-        } = it;
+        let Membership { voters, outgoing, learners } = it;
     }
     fn manifest(it: Manifest) {
-        let Manifest {
-            id,
-            index,
-            epoch,
-            members,
-            coming,
-            size,
-        } = it;
+        let Manifest { id, index, epoch, members, coming, size } = it;
     }
 }
 
@@ -196,23 +137,9 @@ mod contract {
         }
     }
     fn log_view(it: LogView) {
-        let LogView {
-            role,
-            epoch,
-            last,
-            commit,
-            base,
-            bytes,
-            peers,
-        } = it;
+        let LogView { role, epoch, last, commit, base, bytes, peers } = it;
     }
     fn peer_view(it: PeerView) {
-        let PeerView {
-            node,
-            matched,
-            next,
-            snapshot,
-            active,
-        } = it;
+        let PeerView { node, matched, next, snapshot, active } = it;
     }
 }

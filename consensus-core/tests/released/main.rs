@@ -55,11 +55,7 @@ mod front {
 mod bank {
     use consensus_core::bank::*;
     fn update(it: Update) {
-        let Update {
-            node,
-            account,
-            delta,
-        } = it;
+        let Update { node, account, delta } = it;
     }
     fn operation(it: Operation) {
         match it {
@@ -70,16 +66,8 @@ mod bank {
     fn outcome(it: Outcome) {
         match it {
             Outcome::Committed { transaction } => {}
-            Outcome::Aborted {
-                transaction,
-                reason,
-            } => {}
-            Outcome::Holdings {
-                node,
-                changed,
-                prepared,
-                locks,
-            } => {}
+            Outcome::Aborted { transaction, reason } => {}
+            Outcome::Holdings { node, changed, prepared, locks } => {}
         }
     }
     fn work(it: Work) {
@@ -123,11 +111,7 @@ mod fault {
         }
     }
     fn fault_spec(it: FaultSpec) {
-        let FaultSpec {
-            fault,
-            when,
-            lasting,
-        } = it;
+        let FaultSpec { fault, when, lasting } = it;
     }
 }
 
@@ -137,21 +121,13 @@ mod kv {
         match it {
             Operation::Get { key } => {}
             Operation::Put { key, value } => {}
-            Operation::CompareAndSet {
-                key,
-                expected,
-                value,
-            } => {}
+            Operation::CompareAndSet { key, expected, value } => {}
             Operation::WhoLeads {} => {}
         }
     }
     fn outcome(it: Outcome) {
         match it {
-            Outcome::Value {
-                position,
-                version,
-                value,
-            } => {}
+            Outcome::Value { position, version, value } => {}
             Outcome::Written { position, version } => {}
             Outcome::Mismatch { position, version } => {}
             Outcome::Leader { node } => {}

@@ -4,17 +4,8 @@ mod replicated_command {
     use consensus_core::replicated::command::*;
     fn command(it: Command) {
         match it {
-            Command::Begin {
-                node,
-                boot,
-                attempt,
-            } => {}
-            Command::Write {
-                run,
-                previous,
-                lsn,
-                record,
-            } => {}
+            Command::Begin { node, boot, attempt } => {}
+            Command::Write { run, previous, lsn, record } => {}
             Command::Release { run, before } => {}
         }
     }
@@ -62,15 +53,7 @@ mod replicated {
         }
     }
     fn status<G, O>(it: Status<G, O>) {
-        let Status {
-            group,
-            own,
-            run,
-            hosted,
-            records,
-            compacted,
-            restored,
-        } = it;
+        let Status { group, own, run, hosted, records, compacted, restored } = it;
     }
 }
 
@@ -132,32 +115,15 @@ mod runtime {
         let Leadership { epoch, leader } = it;
     }
     fn progress(it: Progress) {
-        let Progress {
-            applied,
-            epoch,
-            leadership,
-        } = it;
+        let Progress { applied, epoch, leadership } = it;
     }
     fn snapshots(it: Snapshots) {
         let Snapshots { keeper, reports } = it;
     }
     fn stages(it: Stages) {
-        let Stages {
-            queue,
-            sync,
-            network,
-            apply,
-        } = it;
+        let Stages { queue, sync, network, apply } = it;
     }
     fn status(it: Status) {
-        let Status {
-            at,
-            protocol,
-            leader,
-            log,
-            last,
-            durable,
-            disk_full,
-        } = it;
+        let Status { at, protocol, leader, log, last, durable, disk_full } = it;
     }
 }

@@ -3,12 +3,7 @@
 mod service_atomic_commit {
     use consensus_core::service::atomic_commit::*;
     fn limits(it: Limits) {
-        let Limits {
-            calls_max,
-            initial,
-            policy,
-            checkpoint_every,
-        } = it;
+        let Limits { calls_max, initial, policy, checkpoint_every } = it;
     }
 }
 
@@ -19,20 +14,14 @@ mod service_external {
             Ask::Begin { work } => {}
             Ask::Inquire { transaction } => {}
             Ask::ListInDoubt {} => {}
-            Ask::DecideByHand {
-                transaction,
-                outcome,
-            } => {}
+            Ask::DecideByHand { transaction, outcome } => {}
             Ask::AcknowledgeDamage { transaction } => {}
         }
     }
     fn told(it: Told) {
         match it {
             Told::Committed { transaction } => {}
-            Told::Aborted {
-                transaction,
-                reason,
-            } => {}
+            Told::Aborted { transaction, reason } => {}
             Told::Forgotten { transaction } => {}
             Told::InDoubt { transactions } => {}
             Told::Heard {} => {}
@@ -68,19 +57,10 @@ mod service {
         }
     }
     fn group(it: Group) {
-        let Group {
-            index,
-            members,
-            is_settled,
-        } = it;
+        let Group { index, members, is_settled } = it;
     }
     fn call(it: Call) {
-        let Call {
-            id,
-            client,
-            sequence,
-            body,
-        } = it;
+        let Call { id, client, sequence, body } = it;
     }
     fn answer(it: Answer) {
         match it {
@@ -90,21 +70,12 @@ mod service {
         }
     }
     fn outbox<P: Protocol>(it: Outbox<P>) {
-        let Outbox {
-            requests,
-            answers,
-            snapshots,
-            group,
-        } = it;
+        let Outbox { requests, answers, snapshots, group } = it;
     }
     fn snapshot_order(it: SnapshotOrder) {
         match it {
             SnapshotOrder::Keep { manifest, chunks } => {}
-            SnapshotOrder::Send {
-                to,
-                epoch,
-                manifest,
-            } => {}
+            SnapshotOrder::Send { to, epoch, manifest } => {}
             SnapshotOrder::Open { manifest } => {}
         }
     }
@@ -126,25 +97,14 @@ mod service {
 mod service_register {
     use consensus_core::service::register::*;
     fn limits(it: Limits) {
-        let Limits {
-            calls_max,
-            cached_keys_max,
-            value_bytes_max,
-            history,
-        } = it;
+        let Limits { calls_max, cached_keys_max, value_bytes_max, history } = it;
     }
     fn identity(it: Identity) {
         let Identity { client, sequence } = it;
     }
     fn envelope(it: Envelope) {
         match it {
-            Envelope::Write {
-                node,
-                identity,
-                value,
-                earlier,
-                since,
-            } => {}
+            Envelope::Write { node, identity, value, earlier, since } => {}
         }
     }
 }

@@ -11,16 +11,10 @@ mod sim {
     #[test]
     fn former_names_of_the_simulator_still_work() {
         let mut climate = Climate::constant(Duration::from_millis(1), Duration::ZERO);
-        climate.weather = Weather {
-            jitter: 5,
-            ..Weather::constant(7)
-        };
+        climate.weather = Weather { jitter: 5, ..Weather::constant(7) };
         assert_eq!(climate.weather.least, 7);
-        let happening = Happening {
-            at: Time::ZERO,
-            node: NodeId(1),
-            what: What::Note("noted".into()),
-        };
+        let happening =
+            Happening { at: Time::ZERO, node: NodeId(1), what: What::Note("noted".into()) };
         assert!(happening.to_string().ends_with("noted"));
         assert_eq!(by_hand::first(1).sequence, 1);
     }
@@ -30,13 +24,7 @@ mod sim {
 mod check_history {
     use consensus_core::check::history::*;
     fn entry(it: Entry) {
-        let Entry {
-            client,
-            invoked,
-            returned,
-            operation,
-            outcome,
-        } = it;
+        let Entry { client, invoked, returned, operation, outcome } = it;
     }
 }
 
@@ -51,14 +39,7 @@ mod check_linearizable {
         }
     }
     fn report(it: Report) {
-        let Report {
-            operations,
-            unknown,
-            keys,
-            zones,
-            witness,
-            search,
-        } = it;
+        let Report { operations, unknown, keys, zones, witness, search } = it;
     }
     fn nonlinearizable(it: Nonlinearizable) {
         let Nonlinearizable { key, detail } = it;
@@ -69,24 +50,10 @@ mod check_linearizable {
 mod model {
     use consensus_core::model::*;
     fn bounds(it: Bounds) {
-        let Bounds {
-            crashes,
-            alarms,
-            reclaims,
-            messages,
-            repeats,
-            transitions,
-        } = it;
+        let Bounds { crashes, alarms, reclaims, messages, repeats, transitions } = it;
     }
     fn exploration(it: Exploration) {
-        let Exploration {
-            states,
-            transitions,
-            depth,
-            exhausted,
-            unreached,
-            counterexample,
-        } = it;
+        let Exploration { states, transitions, depth, exhausted, unreached, counterexample } = it;
     }
     fn counterexample(it: Counterexample) {
         let Counterexample { violation, steps } = it;
@@ -119,35 +86,13 @@ mod simulator {
         }
     }
     fn minimal(it: Minimal) {
-        let Minimal {
-            settings,
-            outcome,
-            tried,
-        } = it;
+        let Minimal { settings, outcome, tried } = it;
     }
     fn weather(it: Weather) {
-        let Weather {
-            least,
-            jitter,
-            tailed,
-            ordered,
-            drop,
-            only,
-            dup,
-            echo,
-            reorder,
-            slower,
-        } = it;
+        let Weather { least, jitter, tailed, ordered, drop, only, dup, echo, reorder, slower } = it;
     }
     fn settings(it: Settings) {
-        let Settings {
-            nodes,
-            operations,
-            faults,
-            trace,
-            safety,
-            liveness,
-        } = it;
+        let Settings { nodes, operations, faults, trace, safety, liveness } = it;
     }
     fn outcome(it: Outcome) {
         let Outcome {
@@ -174,13 +119,7 @@ mod simulator {
             What::Note(_) => {}
             What::Input(_) => {}
             What::Received { id, from, text } => {}
-            What::Sent {
-                id,
-                to,
-                kind,
-                text,
-                early,
-            } => {}
+            What::Sent { id, to, kind, text, early } => {}
             What::Held { to, text, after } => {}
             What::Lost { id, from, to, kind } => {}
             What::Doubled { id, from, to, kind } => {}
@@ -213,14 +152,7 @@ mod simulator {
         }
     }
     fn counts(it: Counts) {
-        let Counts {
-            messages,
-            bytes,
-            syncs,
-            records,
-            forced,
-            snapshots,
-        } = it;
+        let Counts { messages, bytes, syncs, records, forced, snapshots } = it;
     }
 }
 
@@ -228,50 +160,19 @@ mod simulator {
 mod sim_measure {
     use consensus_core::sim::measure::*;
     fn bill(it: Bill) {
-        let Bill {
-            outcome,
-            answered,
-            known,
-            messages_known,
-            writes_answered,
-            counts,
-        } = it;
+        let Bill { outcome, answered, known, messages_known, writes_answered, counts } = it;
     }
     fn laboratory<O>(it: Laboratory<O>) {
-        let Laboratory {
-            nodes,
-            options,
-            delay,
-            sync,
-            gather,
-            settle,
-        } = it;
+        let Laboratory { nodes, options, delay, sync, gather, settle } = it;
     }
     fn cost(it: Cost) {
-        let Cost {
-            latency,
-            messages,
-            bytes,
-            forced_writes,
-            sequential_writes,
-        } = it;
+        let Cost { latency, messages, bytes, forced_writes, sequential_writes } = it;
     }
     fn decision(it: Decision) {
-        let Decision {
-            asked,
-            everybody,
-            total,
-        } = it;
+        let Decision { asked, everybody, total } = it;
     }
     fn duel<O>(it: Duel<O>) {
-        let Duel {
-            nodes,
-            proposers,
-            options,
-            delay,
-            spread,
-            cutoff,
-        } = it;
+        let Duel { nodes, proposers, options, delay, spread, cutoff } = it;
     }
     fn verdict(it: Verdict) {
         let Verdict { decided, attempts } = it;
@@ -282,18 +183,9 @@ mod sim_measure {
 mod sim_scenario {
     use consensus_core::sim::scenario::*;
     fn scenario_error(it: ScenarioError) {
-        let ScenarioError {
-            line,
-            text,
-            reason,
-            transcript,
-        } = it;
+        let ScenarioError { line, text, reason, transcript } = it;
     }
     fn transcript(it: Transcript) {
-        let Transcript {
-            title,
-            nodes,
-            happenings,
-        } = it;
+        let Transcript { title, nodes, happenings } = it;
     }
 }

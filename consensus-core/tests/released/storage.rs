@@ -10,25 +10,14 @@ mod log {
         }
     }
     fn place(it: Place) {
-        let Place {
-            first,
-            epoch,
-            previous,
-            kind,
-        } = it;
+        let Place { first, epoch, previous, kind } = it;
     }
 }
 
 mod storage {
     use consensus_core::storage::*;
     fn append(it: Append) {
-        let Append {
-            group,
-            first,
-            bytes,
-            ends,
-            forced,
-        } = it;
+        let Append { group, first, bytes, ends, forced } = it;
     }
     fn recovered(it: Recovered) {
         let Recovered { group, lsn, bytes } = it;
@@ -39,24 +28,10 @@ mod storage {
 mod storage_wal {
     use consensus_core::storage::wal::*;
     fn damage(it: Damage) {
-        let Damage {
-            file,
-            offset,
-            what,
-            lost,
-        } = it;
+        let Damage { file, offset, what, lost } = it;
     }
     fn inspection(it: Inspection) {
-        let Inspection {
-            dir,
-            cluster,
-            node,
-            disk,
-            boot,
-            segments,
-            torn,
-            problem,
-        } = it;
+        let Inspection { dir, cluster, node, disk, boot, segments, torn, problem } = it;
     }
     fn segment_report(it: SegmentReport) {
         let SegmentReport {
@@ -76,47 +51,22 @@ mod storage_wal {
         let Range { first, last, bytes } = it;
     }
     fn flaw_report(it: FlawReport) {
-        let FlawReport {
-            offset,
-            what,
-            sealed,
-        } = it;
+        let FlawReport { offset, what, sealed } = it;
     }
     fn identity(it: Identity) {
         let Identity { cluster, node } = it;
     }
     fn options(it: Options) {
-        let Options {
-            segment_bytes,
-            seal_after,
-            lazy_within,
-            reclaim_segments,
-            zero_ahead,
-        } = it;
+        let Options { segment_bytes, seal_after, lazy_within, reclaim_segments, zero_ahead } = it;
     }
     fn report(it: Report) {
-        let Report {
-            segments,
-            torn,
-            leftovers,
-        } = it;
+        let Report { segments, torn, leftovers } = it;
     }
     fn record_place(it: RecordPlace) {
-        let RecordPlace {
-            group,
-            lsn,
-            file,
-            offset,
-            bytes,
-            sealed,
-        } = it;
+        let RecordPlace { group, lsn, file, offset, bytes, sealed } = it;
     }
     fn torn_tail(it: TornTail) {
-        let TornTail {
-            file,
-            offset,
-            bytes,
-        } = it;
+        let TornTail { file, offset, bytes } = it;
     }
 }
 

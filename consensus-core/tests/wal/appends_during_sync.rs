@@ -39,17 +39,9 @@ impl Completion for OrderRecorder {
 fn a_record_does_not_wait_for_the_bulk_writes_of_another_group() {
     let disk = formatted_disk();
     let recorder = OrderRecorder::default();
-    let options = Options {
-        segment_bytes: 32 << 20,
-        ..test_options()
-    };
-    let open_result = Wal::open_on(
-        Arc::new(disk.clone()),
-        dir(),
-        IDENTITY,
-        options,
-        recorder.clone(),
-    );
+    let options = Options { segment_bytes: 32 << 20, ..test_options() };
+    let open_result =
+        Wal::open_on(Arc::new(disk.clone()), dir(), IDENTITY, options, recorder.clone());
     let mut wal = open_result.unwrap().wal;
     let wait_durable = |group, lsn| {
         let is_durable =
@@ -72,11 +64,7 @@ fn a_record_does_not_wait_for_the_bulk_writes_of_another_group() {
     wait_durable(BULK_GROUP, 14);
     wait_durable(QUIET_GROUP, 2);
     let durable_order = recorder.1.lock().unwrap();
-    let position_of = |report| {
-        durable_order
-            .iter()
-            .position(|observed| *observed == report)
-    };
+    let position_of = |report| durable_order.iter().position(|observed| *observed == report);
     assert!(
         position_of((QUIET_GROUP, Lsn(2))) < position_of((BULK_GROUP, Lsn(14))),
         "{durable_order:?}"
@@ -108,21 +96,13 @@ fn a_busy_log_notices_that_its_disk_has_room_again() {
     let disk = formatted_disk();
     let appender = ContinuousAppender::default();
     let file_system = Arc::new(disk.clone());
-    let opened = Wal::open_on(
-        file_system,
-        dir(),
-        IDENTITY,
-        test_options(),
-        appender.clone(),
-    )
-    .unwrap();
+    let opened =
+        Wal::open_on(file_system, dir(), IDENTITY, test_options(), appender.clone()).unwrap();
     set_faults(&disk, |faults| faults.files_cannot_grow = true);
     let mut wal = appender.1.lock().unwrap();
     wal.insert(opened.wal).append(record(1, &payload(0)));
     drop(wal);
-    let observed = appender
-        .0
-        .wait_until("full", |observed| !observed.disk_full_reports.is_empty());
+    let observed = appender.0.wait_until("full", |observed| !observed.disk_full_reports.is_empty());
     set_faults(&disk, |_| {});
     // These syncs take far longer than the log's retry interval.
     let target_lsn = Lsn(observed.durable().0 + 200_000);

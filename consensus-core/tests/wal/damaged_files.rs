@@ -52,10 +52,7 @@ pub(crate) fn multi_segment_log(options: Options, record_count: u64) -> FaultyDi
 }
 
 pub(crate) fn small_segment_options() -> Options {
-    Options {
-        segment_bytes: 2048,
-        ..test_options()
-    }
+    Options { segment_bytes: 2048, ..test_options() }
 }
 
 /// ST-03, S3, on real files: damage in the middle is a typed error that names file, offset and first lost
@@ -76,12 +73,7 @@ fn st_03_corruption_in_the_middle_is_reported_and_never_truncated() {
     bytes[512 * 3 + 80] ^= 4;
     std::fs::write(&file, &bytes).unwrap();
     for _ in 0..2 {
-        let open_result = Wal::open(
-            directory.path(),
-            IDENTITY,
-            test_options(),
-            Reports::default(),
-        );
+        let open_result = Wal::open(directory.path(), IDENTITY, test_options(), Reports::default());
         let Err(OpenError::Damaged(damage)) = open_result else {
             panic!("opened a damaged log");
         };
@@ -112,20 +104,14 @@ fn an_inspection_shows_the_segments_that_can_be_read() {
         let files = segments.iter().map(|segment| segment.file.clone());
         files.filter(|file| *file != segment_path(2)).collect()
     };
-    assert_eq!(
-        readable_files(&inspection.segments),
-        readable_files(&intact_inspection.segments)
-    );
+    assert_eq!(readable_files(&inspection.segments), readable_files(&intact_inspection.segments));
     match inspection.problem {
         Some(OpenError::Io { file, .. }) => assert_eq!(file, segment_path(2)),
         other => panic!("{other:?}"),
     }
     let readable_records = read_damaged_group(&disk, dir(), GROUP).unwrap();
     let last_lsn = intact_inspection.segments[0].records[&GROUP].last;
-    assert_eq!(
-        readable_records.last().map(|record| record.lsn),
-        Some(last_lsn)
-    );
+    assert_eq!(readable_records.last().map(|record| record.lsn), Some(last_lsn));
 }
 
 /// ST-03 in every group but the last, of every segment.
@@ -164,10 +150,7 @@ fn corruption_in_any_segment_names_the_first_lost_record() {
 fn st_10_an_older_copy_of_a_segment_is_rejected() {
     let disk = formatted_disk();
     let reports = Reports::default();
-    let options = Options {
-        segment_bytes: 4096,
-        ..test_options()
-    };
+    let options = Options { segment_bytes: 4096, ..test_options() };
     let mut opened = open_with(&disk, &reports, options).unwrap();
     append_range(&mut opened, &reports, 1..=2);
     let older_copy = disk.bytes(&segment_path(1));
@@ -236,22 +219,8 @@ fn st_10_a_segment_of_another_branch_of_history_is_rejected() {
 #[test]
 fn st_11_a_file_of_another_node_is_rejected() {
     let foreign_identities = [
-        (
-            "cluster",
-            Identity {
-                cluster: ClusterId(0xc2),
-                ..IDENTITY
-            },
-            DiskId(0xd1),
-        ),
-        (
-            "node",
-            Identity {
-                node: NodeId(4),
-                ..IDENTITY
-            },
-            DiskId(0xd1),
-        ),
+        ("cluster", Identity { cluster: ClusterId(0xc2), ..IDENTITY }, DiskId(0xd1)),
+        ("node", Identity { node: NodeId(4), ..IDENTITY }, DiskId(0xd1)),
         ("disk", IDENTITY, DiskId(0xd2)),
     ];
     for (field, identity, disk_id) in foreign_identities {
@@ -259,24 +228,13 @@ fn st_11_a_file_of_another_node_is_rejected() {
         format_on(&other_disk, dir(), identity, disk_id).unwrap();
         let reports = Reports::default();
         let file_system = Arc::new(other_disk.clone());
-        let mut opened = Wal::open_on(
-            file_system,
-            dir(),
-            identity,
-            test_options(),
-            reports.clone(),
-        )
-        .unwrap();
+        let mut opened =
+            Wal::open_on(file_system, dir(), identity, test_options(), reports.clone()).unwrap();
         append_range(&mut opened, &reports, 1..=3);
         drop(opened);
         let disk = stopped_log();
         disk.put(&segment_path(1), other_disk.bytes(&segment_path(1)));
-        let OpenError::Foreign {
-            what: actual_field,
-            file,
-            ..
-        } = expect_open_error(&disk)
-        else {
+        let OpenError::Foreign { what: actual_field, file, .. } = expect_open_error(&disk) else {
             panic!("not foreign");
         };
         assert_eq!((actual_field, file), (field, segment_path(1)));
@@ -331,10 +289,8 @@ fn st_13_a_lost_write_is_found_when_anything_follows() {
 #[test]
 fn a_missing_file_is_named() {
     let image = multi_segment_log(small_segment_options(), 6);
-    let newest_segment = (1..)
-        .take_while(|n| image.paths().contains(&segment_path(*n)))
-        .last()
-        .unwrap();
+    let newest_segment =
+        (1..).take_while(|n| image.paths().contains(&segment_path(*n))).last().unwrap();
     assert!(newest_segment > 3);
     for segment_number in 1..=newest_segment {
         let disk = image.copy();
@@ -353,18 +309,14 @@ fn a_missing_file_is_named() {
 /// Each record is at its reported offset. The last record is sealed only by the next write.
 #[test]
 fn every_record_is_found_at_its_offset() {
-    for (image, sealed_count) in [
-        (crashed_log(), 2),
-        (stopped_log(), 3),
-        (multi_segment_log(small_segment_options(), 3), 3),
-    ] {
+    for (image, sealed_count) in
+        [(crashed_log(), 2), (stopped_log(), 3), (multi_segment_log(small_segment_options(), 3), 3)]
+    {
         let locations = places_on(&image, dir()).unwrap();
         assert_eq!(locations.len(), 3);
         for (location, lsn) in locations.iter().zip(1..) {
-            let (start, end) = (
-                location.offset as usize,
-                (location.offset + location.bytes) as usize,
-            );
+            let (start, end) =
+                (location.offset as usize, (location.offset + location.bytes) as usize);
             assert_eq!(image.bytes(&location.file)[start..end], payload(lsn));
             assert_eq!((location.group, location.lsn), (GROUP, Lsn(lsn)));
             assert_eq!(location.sealed, lsn <= sealed_count);
@@ -381,14 +333,7 @@ fn an_inspection_shows_groups_seals_and_the_torn_tail() {
     assert_eq!(disk.paths(), paths_before);
     assert!(inspection.problem.is_none() && inspection.torn.is_none());
     let segment_report = &inspection.segments[0];
-    assert_eq!(
-        (
-            segment_report.groups,
-            segment_report.seals,
-            segment_report.sealed
-        ),
-        (3, 0, false)
-    );
+    assert_eq!((segment_report.groups, segment_report.seals, segment_report.sealed), (3, 0, false));
     assert_eq!(segment_report.records[&GROUP].last, Lsn(3));
 
     disk.damage(&segment_path(1), |bytes| {
@@ -398,10 +343,7 @@ fn an_inspection_shows_groups_seals_and_the_torn_tail() {
     let inspection = inspect_on(&disk, dir()).unwrap();
     assert!(inspection.problem.is_none() && inspection.torn.is_some());
     let message = inspection.to_string();
-    assert!(
-        message.contains("records 1..=2") && message.ends_with("verdict  sound"),
-        "{message}"
-    );
+    assert!(message.contains("records 1..=2") && message.ends_with("verdict  sound"), "{message}");
 
     let (mut opened, reports) = open(&disk);
     append_and_wait(&mut opened.wal, &reports, 3, &payload(3));
@@ -409,13 +351,6 @@ fn an_inspection_shows_groups_seals_and_the_torn_tail() {
     let inspection = inspect_on(&disk, dir()).unwrap();
     assert_eq!(inspection.segments.len(), 2);
     let newest_segment = &inspection.segments[1];
-    assert_eq!(
-        (
-            newest_segment.groups,
-            newest_segment.seals,
-            newest_segment.sealed
-        ),
-        (1, 1, true)
-    );
+    assert_eq!((newest_segment.groups, newest_segment.seals, newest_segment.sealed), (1, 1, true));
     assert!(try_open(&disk, &Reports::default()).is_ok());
 }

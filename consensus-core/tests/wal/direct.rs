@@ -44,17 +44,10 @@ fn records() -> Vec<(u64, Vec<u8>)> {
 fn direct_and_buffered_writes_produce_identical_logs() {
     // Neither length is a whole number of blocks; the zeros of the second take several writes.
     for (segment_bytes, zero_ahead) in [(100_000, 0), ((16 << 20) + 512, 5 << 20)] {
-        let options = Options {
-            segment_bytes,
-            zero_ahead,
-            ..test_options()
-        };
+        let options = Options { segment_bytes, zero_ahead, ..test_options() };
         // The last disk requires a larger alignment than the log provides.
-        let disks = [
-            formatted_disk(),
-            direct_io_disk(BLOCK_BYTES),
-            direct_io_disk(2 * BLOCK_BYTES),
-        ];
+        let disks =
+            [formatted_disk(), direct_io_disk(BLOCK_BYTES), direct_io_disk(2 * BLOCK_BYTES)];
         for disk in &disks {
             let reports = Reports::default();
             let mut opened = open_with(disk, &reports, options).unwrap();
@@ -96,16 +89,8 @@ fn a_write_that_finds_the_disk_full_is_tried_again() {
         state.faults.full_at_write = Some(nth_write);
         drop(state);
         append_range(&mut opened, &reports, 1..=18);
-        assert_eq!(
-            reports.current().disk_full_reports.first(),
-            Some(&true),
-            "write {nth_write}"
-        );
-        assert_eq!(
-            recovered_count(&disk.copy()).unwrap(),
-            18,
-            "write {nth_write}"
-        );
+        assert_eq!(reports.current().disk_full_reports.first(), Some(&true), "write {nth_write}");
+        assert_eq!(recovered_count(&disk.copy()).unwrap(), 18, "write {nth_write}");
     }
 }
 
@@ -117,11 +102,8 @@ fn a_device_error_fails_the_log() {
     append_range(&mut opened, &reports, 1..=2);
     let mut state = disk.state();
     state.faults = Default::default();
-    state.faults.failure_plan = Some(FailurePlan {
-        first_call: 1,
-        is_persistent: false,
-        kind: io::ErrorKind::Other,
-    });
+    state.faults.failure_plan =
+        Some(FailurePlan { first_call: 1, is_persistent: false, kind: io::ErrorKind::Other });
     drop(state);
     opened.wal.append(record(3, &payload(3)));
     let observed = reports.wait_until("failed", |observed| observed.failure.is_some());
@@ -135,10 +117,7 @@ fn a_real_log_that_is_read_while_it_is_written_opens_whole() {
     let directory = TempDir::new().unwrap();
     format(directory.path(), IDENTITY).unwrap();
     let reports = Reports::default();
-    let options = Options {
-        segment_bytes: 1 << 20,
-        ..test_options()
-    };
+    let options = Options { segment_bytes: 1 << 20, ..test_options() };
     let mut opened = Wal::open(directory.path(), IDENTITY, options, reports.clone()).unwrap();
     for (lsn, bytes) in records() {
         opened.wal.append(record(lsn, &bytes));
@@ -152,10 +131,7 @@ fn a_real_log_that_is_read_while_it_is_written_opens_whole() {
 
 #[test]
 fn a_snapshot_is_the_same_file_as_without_direct_writes() {
-    let all_chunks: Vec<Bytes> = records()
-        .into_iter()
-        .map(|(_, bytes)| bytes.into())
-        .collect();
+    let all_chunks: Vec<Bytes> = records().into_iter().map(|(_, bytes)| bytes.into()).collect();
     for chunks in [&all_chunks[..0], &all_chunks[..9], &all_chunks[..]] {
         let file_contents = [None, Some(BLOCK_BYTES), Some(2 * BLOCK_BYTES)].map(|alignment| {
             let disk = FaultyDisk::default();

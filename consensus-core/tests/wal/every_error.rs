@@ -58,9 +58,7 @@ fn assert_survives_crashes(disk: &FaultyDisk, acknowledged_lsn: Lsn, case: &str)
     let state = disk.state().clone();
     // All subsets of a few changes. Of many changes: none, all, each one alone, and all but each one.
     let pending_count = state.pending_change_count();
-    let full_mask = 1_u64
-        .checked_shl(pending_count as u32)
-        .map_or(u64::MAX, |n| n - 1);
+    let full_mask = 1_u64.checked_shl(pending_count as u32).map_or(u64::MAX, |n| n - 1);
     let survivor_masks: Vec<u64> = match pending_count {
         0..=6 => (0..=full_mask).collect(),
         _ => (0..pending_count as u32)
@@ -78,17 +76,11 @@ fn assert_survives_crashes(disk: &FaultyDisk, acknowledged_lsn: Lsn, case: &str)
             "{case}, kept {survivor_mask:b}: lost after {last_lsn}"
         );
         let recovered_records = contents(&opened.records);
-        let first_lsn = recovered_records
-            .first()
-            .map_or(last_lsn.0 + 1, |(lsn, _)| *lsn);
+        let first_lsn = recovered_records.first().map_or(last_lsn.0 + 1, |(lsn, _)| *lsn);
         assert!(first_lsn <= RELEASE_LSN, "{case}: starts with {first_lsn}");
-        let expected_records: Vec<_> = (first_lsn..=last_lsn.0)
-            .map(|lsn| (lsn, payload(lsn)))
-            .collect();
-        assert!(
-            recovered_records == expected_records,
-            "{case}: other records than were written"
-        );
+        let expected_records: Vec<_> =
+            (first_lsn..=last_lsn.0).map(|lsn| (lsn, payload(lsn))).collect();
+        assert!(recovered_records == expected_records, "{case}: other records than were written");
     }
     survivor_masks.len() as u64
 }
@@ -104,11 +96,7 @@ impl Coverage {
 
     fn assert_covers(&self, operations: &[Operation]) {
         for operation in operations {
-            assert!(
-                self.0.contains_key(operation),
-                "{operation:?} never failed: {:?}",
-                self.0
-            );
+            assert!(self.0.contains_key(operation), "{operation:?} never failed: {:?}", self.0);
         }
     }
 }
@@ -132,11 +120,8 @@ fn st_15_an_error_of_the_device_at_any_call_loses_nothing_acknowledged() {
     let (mut coverage, mut image_count) = (Coverage::default(), 0);
     for nth_call in 1.. {
         let disk = formatted_disk();
-        let failure_plan = FailurePlan {
-            first_call: nth_call,
-            is_persistent: false,
-            kind: io::ErrorKind::Other,
-        };
+        let failure_plan =
+            FailurePlan { first_call: nth_call, is_persistent: false, kind: io::ErrorKind::Other };
         set_failure_plan(&disk, Some(failure_plan));
         let reports = Reports::default();
         let (observed, open_failed) = match open_with(&disk, &reports, small_segment_options()) {
@@ -147,10 +132,7 @@ fn st_15_an_error_of_the_device_at_any_call_loses_nothing_acknowledged() {
                 (reports.current(), false)
             }
             Err(error) => {
-                assert!(
-                    matches!(error, OpenError::Io { .. }),
-                    "call {nth_call}: {error}"
-                );
+                assert!(matches!(error, OpenError::Io { .. }), "call {nth_call}: {error}");
                 (ObservedReports::default(), true)
             }
         };
@@ -273,10 +255,7 @@ fn st_14_a_disk_that_fills_up_at_any_call_continues_when_there_is_room() {
         Operation::Sync,
         Operation::Allocate,
     ]);
-    println!(
-        "{:?} calls found no room, {image_count} crash images",
-        coverage.0
-    );
+    println!("{:?} calls found no room, {image_count} crash images", coverage.0);
     assert!(was_full_at_start, "a start without space reports it");
 }
 
@@ -288,20 +267,14 @@ fn s7_a_log_that_cannot_be_read_is_never_taken_for_an_empty_one() {
     let mut coverage = Coverage::default();
     for nth_call in 1.. {
         let disk = image.copy();
-        let failure_plan = FailurePlan {
-            first_call: nth_call,
-            is_persistent: false,
-            kind: io::ErrorKind::Other,
-        };
+        let failure_plan =
+            FailurePlan { first_call: nth_call, is_persistent: false, kind: io::ErrorKind::Other };
         set_failure_plan(&disk, Some(failure_plan));
         let recovery_result = recovered_count(&disk);
         let Some(failed_operation) = disk.state().faults.failed_operation else {
             break;
         };
-        if matches!(
-            failed_operation,
-            Operation::Read | Operation::List | Operation::Open
-        ) {
+        if matches!(failed_operation, Operation::Read | Operation::List | Operation::Open) {
             coverage.record(failed_operation);
             match recovery_result {
                 Ok(record_count) => {
@@ -312,11 +285,7 @@ fn s7_a_log_that_cannot_be_read_is_never_taken_for_an_empty_one() {
             }
         }
         set_failure_plan(&disk, None);
-        assert_eq!(
-            recovered_count(&disk).unwrap(),
-            3,
-            "call {nth_call}, {failed_operation:?}"
-        );
+        assert_eq!(recovered_count(&disk).unwrap(), 3, "call {nth_call}, {failed_operation:?}");
     }
     coverage.assert_covers(&[Operation::Read, Operation::List, Operation::Open]);
     println!("{:?} failed while opening", coverage.0);
@@ -328,10 +297,7 @@ fn s7_a_log_that_cannot_be_read_is_never_taken_for_an_empty_one() {
 fn s11_a_stalled_disk_acknowledges_nothing_and_catches_up_in_one_sync() {
     let disk = formatted_disk();
     let reports = Reports::default();
-    let options = Options {
-        segment_bytes: 1 << 20,
-        ..test_options()
-    };
+    let options = Options { segment_bytes: 1 << 20, ..test_options() };
     let mut opened = open_with(&disk, &reports, options).unwrap();
     disk.set_stalled(true);
     let syncs_before = disk.state().faults.sync_count;
@@ -346,8 +312,5 @@ fn s11_a_stalled_disk_acknowledges_nothing_and_catches_up_in_one_sync() {
     reports.wait_durable(1000);
     assert_eq!(opened.wal.backlog(), 0);
     let sync_count = disk.state().faults.sync_count - syncs_before;
-    assert!(
-        sync_count <= 3,
-        "{sync_count} syncs for the records that arrived during one"
-    );
+    assert!(sync_count <= 3, "{sync_count} syncs for the records that arrived during one");
 }

@@ -45,25 +45,15 @@ fn no_crash_loses_an_acknowledged_record() {
 fn st_09_no_crash_during_a_change_of_segment_loses_an_acknowledged_record() {
     let disk = formatted_disk();
     let reports = Reports::default();
-    let options = Options {
-        segment_bytes: 2048,
-        ..test_options()
-    };
+    let options = Options { segment_bytes: 2048, ..test_options() };
     disk.start_recording();
     let mut opened = open_with(&disk, &reports, options).unwrap();
     append_range(&mut opened, &reports, 1..=6);
-    assert!(
-        disk.paths().len() > 5,
-        "too few segments: {:?}",
-        disk.paths()
-    );
+    assert!(disk.paths().len() > 5, "too few segments: {:?}", disk.paths());
     opened.wal.release(GROUP, Lsn(RELEASE_LSN));
     append_range(&mut opened, &reports, 7..=7);
     drop(opened);
-    assert!(
-        !disk.paths().contains(&segment_path(1)),
-        "nothing was deleted"
-    );
+    assert!(!disk.paths().contains(&segment_path(1)), "nothing was deleted");
     let image_count = check_every_crash_with_release(&disk.history(), 1, RELEASE_LSN);
     println!("{image_count} crash images of changes of segment and deletions");
     assert!(image_count > 250);
@@ -103,34 +93,20 @@ fn check_every_crash_with_release(history: &[State], start_count: u32, release_l
     let mut image_count = 0;
     for (step, state) in history.iter().enumerate() {
         let pending_count = state.pending_change_count();
-        assert!(
-            pending_count <= 12,
-            "{pending_count} pending changes are too many to try"
-        );
+        assert!(pending_count <= 12, "{pending_count} pending changes are too many to try");
         for survivor_mask in 0..1u64 << pending_count {
             let image = state.crash(survivor_mask);
             let case = format!("step {step}, kept {survivor_mask:b}");
             let opened = try_open(&image, &Reports::default())
                 .unwrap_or_else(|error| panic!("{case}: {error}"));
-            assert!(
-                opened.durable(GROUP) >= Lsn(state.acknowledged_lsn),
-                "{case}: lost"
-            );
+            assert!(opened.durable(GROUP) >= Lsn(state.acknowledged_lsn), "{case}: lost");
             let recovered_records = contents(&opened.records);
-            assert_records(
-                &recovered_records,
-                release_lsn,
-                opened.durable(GROUP).0,
-                &case,
-            );
+            assert_records(&recovered_records, release_lsn, opened.durable(GROUP).0, &case);
             drop(opened);
             // Opened again: the first start left a sound log, and its boot number is not used twice.
             let reopened = try_open(&image, &Reports::default()).unwrap();
             assert_eq!(reopened.report.torn, None, "{case}: reported twice");
-            assert!(
-                reopened.boot.0 >= 2 && reopened.boot.0 <= start_count + 2,
-                "{case}"
-            );
+            assert!(reopened.boot.0 >= 2 && reopened.boot.0 <= start_count + 2, "{case}");
             image_count += 1;
         }
     }
@@ -144,17 +120,10 @@ fn assert_records(
     last_lsn: u64,
     case: &str,
 ) {
-    let first_lsn = recovered_records
-        .first()
-        .map_or(last_lsn + 1, |(lsn, _)| *lsn);
+    let first_lsn = recovered_records.first().map_or(last_lsn + 1, |(lsn, _)| *lsn);
     assert!(first_lsn <= release_lsn, "{case}: starts with {first_lsn}");
-    let expected_records: Vec<_> = (first_lsn..=last_lsn)
-        .map(|lsn| (lsn, payload(lsn)))
-        .collect();
-    assert!(
-        recovered_records == expected_records,
-        "{case}: other records than were written"
-    );
+    let expected_records: Vec<_> = (first_lsn..=last_lsn).map(|lsn| (lsn, payload(lsn))).collect();
+    assert!(recovered_records == expected_records, "{case}: other records than were written");
 }
 
 /// Cut at every length (S1): complete groups are kept, the rest is reported and cut once. A cut beyond the
@@ -177,30 +146,18 @@ fn st_01_a_file_cut_at_any_byte_is_torn_and_never_more() {
                 }
             });
             case_count += 1;
-            let complete_group_count = group_ends(&image)
-                .iter()
-                .filter(|end| **end <= cut_len)
-                .count();
+            let complete_group_count =
+                group_ends(&image).iter().filter(|end| **end <= cut_len).count();
             if disk.bytes(&file).get(..SEGMENT_HEADER_BYTES) != bytes.get(..SEGMENT_HEADER_BYTES) {
                 let damage = expect_damage(recovered_count(&disk));
                 assert_eq!((damage.file, damage.offset), (file.clone(), 0));
                 continue;
             }
             let opened = try_open(&disk, &Reports::default()).unwrap();
-            assert_eq!(
-                opened.records.len(),
-                complete_group_count,
-                "cut at {cut_len}"
-            );
+            assert_eq!(opened.records.len(), complete_group_count, "cut at {cut_len}");
             let has_partial_group = cut_len.min(used_bytes(&image))
-                > group_starts
-                    .get(complete_group_count)
-                    .map_or(cut_len, |s| *s);
-            assert_eq!(
-                opened.report.torn.is_some(),
-                has_partial_group,
-                "cut at {cut_len}"
-            );
+                > group_starts.get(complete_group_count).map_or(cut_len, |s| *s);
+            assert_eq!(opened.report.torn.is_some(), has_partial_group, "cut at {cut_len}");
         }
     }
     println!("{case_count} cuts of a log that crashed");
@@ -228,11 +185,7 @@ fn a_flipped_bit_is_detected_or_harmless() {
     let mut case_count = 0;
     for (image, sealed_record_count) in [(stopped_log(), 3), (crashed_log(), 2)] {
         for file in [segment_path(1), dir().join("identity")] {
-            let used_len = if file == segment_path(1) {
-                used_bytes(&image)
-            } else {
-                72
-            };
+            let used_len = if file == segment_path(1) { used_bytes(&image) } else { 72 };
             for offset in 0..used_len + 64 {
                 for flip_mask in [0x01, 0x80, 0xff] {
                     case_count +=
@@ -265,16 +218,10 @@ fn check_bit_flip(
         Err(error) => {
             let damage = expect_damage(Err(error));
             assert_eq!(damage.file, file);
-            assert!(
-                damage.offset <= offset as u64,
-                "{damage} but byte {offset} was flipped"
-            );
+            assert!(damage.offset <= offset as u64, "{damage} but byte {offset} was flipped");
             if let Some((_, lsn)) = damage.lost {
                 let group_starts = group_offsets(image, 1);
-                let group_index = group_starts
-                    .iter()
-                    .rposition(|start| *start <= offset)
-                    .unwrap();
+                let group_index = group_starts.iter().rposition(|start| *start <= offset).unwrap();
                 assert_eq!(lsn.0, group_index as u64 + 1, "{damage}");
                 assert_eq!(damage.offset, group_starts[group_index] as u64);
             }
@@ -313,10 +260,7 @@ fn group_ends(image: &FaultyDisk) -> Vec<usize> {
     let group_length =
         |start: &usize| u32::from_le_bytes(bytes[start + 16..start + 20].try_into().unwrap());
     let group_starts = group_offsets(image, 1);
-    group_starts
-        .iter()
-        .map(|start| start + group_length(start) as usize)
-        .collect()
+    group_starts.iter().map(|start| start + group_length(start) as usize).collect()
 }
 
 fn used_bytes(image: &FaultyDisk) -> usize {

@@ -48,11 +48,7 @@ fn st_14_a_record_that_found_no_room_is_written_when_there_is() {
         );
         assert_eq!(observed.failure, None);
         let crash_image = disk.state().crash(0);
-        assert_eq!(
-            recovered_count(&crash_image).unwrap(),
-            8,
-            "write {nth_write}"
-        );
+        assert_eq!(recovered_count(&crash_image).unwrap(), 8, "write {nth_write}");
         drop(opened);
         assert_eq!(recovered_count(&disk).unwrap(), 8, "write {nth_write}");
     }
@@ -68,18 +64,14 @@ fn a_full_disk_loses_nothing_and_is_not_fatal() {
     set_faults(&disk, |faults| faults.full_from_write = Some(1));
     opened.wal.append(record(2, &payload(2)));
     let observed = reports.wait_until("full", |observed| !observed.disk_full_reports.is_empty());
-    assert_eq!(
-        (observed.durable(), observed.disk_full_reports),
-        (Lsn(1), vec![true])
-    );
+    assert_eq!((observed.durable(), observed.disk_full_reports), (Lsn(1), vec![true]));
     assert_eq!(opened.wal.backlog(), payload(2).len());
     // The partial record was rolled back, and the acknowledged ones remain.
     let image = disk.state().crash(u64::MAX);
     assert_eq!(recovered_count(&image).unwrap(), 1);
     set_faults(&disk, |_| {});
-    let observed = reports.wait_until("with room again", |observed| {
-        observed.disk_full_reports.len() == 2
-    });
+    let observed =
+        reports.wait_until("with room again", |observed| observed.disk_full_reports.len() == 2);
     assert_eq!(observed.disk_full_reports, [true, false]);
     reports.wait_durable(2);
     assert_eq!(opened.wal.backlog(), 0);
@@ -130,10 +122,7 @@ fn a_full_disk_acknowledges_no_record_before_the_no_downgrade_mark() {
 fn records_that_reclaim_space_can_be_written_on_a_full_disk() {
     let disk = formatted_disk();
     let reports = Reports::default();
-    let options = Options {
-        segment_bytes: 4096,
-        ..test_options()
-    };
+    let options = Options { segment_bytes: 4096, ..test_options() };
     let mut opened = open_with(&disk, &reports, options).unwrap();
     set_faults(&disk, |faults| faults.files_cannot_grow = true);
     let mut lsn = 0;
@@ -151,19 +140,11 @@ fn records_that_reclaim_space_can_be_written_on_a_full_disk() {
     // The group after the release is written when the release has been processed.
     lsn += 1;
     append_and_wait(&mut opened.wal, &reports, lsn, &payload(0));
-    assert!(
-        disk.paths().len() < paths_before.len(),
-        "{:?}",
-        disk.paths()
-    );
+    assert!(disk.paths().len() < paths_before.len(), "{:?}", disk.paths());
     set_faults(&disk, |_| {});
-    let observed = reports.wait_until("with room again", |observed| {
-        observed.disk_full_reports.len() == 2
-    });
-    assert_eq!(
-        (observed.disk_full_reports, observed.failure),
-        (vec![true, false], None)
-    );
+    let observed =
+        reports.wait_until("with room again", |observed| observed.disk_full_reports.len() == 2);
+    assert_eq!((observed.disk_full_reports, observed.failure), (vec![true, false], None));
 }
 
 /// A replica that restarts on a full disk must not see its unwritten records reported as
@@ -245,28 +226,20 @@ fn st_15_nothing_is_acknowledged_after_a_failed_sync() {
             }
         }
         let observed = reports.current();
-        let Some(DiskFailure::Broken {
-            operation, file, ..
-        }) = &observed.failure
-        else {
+        let Some(DiskFailure::Broken { operation, file, .. }) = &observed.failure else {
             panic!("sync {nth_sync} was believed");
         };
         assert_eq!(*operation, "fdatasync");
         assert!(file.ends_with("0001.wal"), "{file}");
         assert_eq!(observed.durable(), Lsn(nth_sync as u64 - 1));
         // Later records are not written at all.
-        let (next_lsn, pending_count_before) = (
-            observed.durable().0 + 2,
-            disk.state().pending_change_count(),
-        );
+        let (next_lsn, pending_count_before) =
+            (observed.durable().0 + 2, disk.state().pending_change_count());
         opened.wal.append(record(next_lsn, &payload(next_lsn)));
         drop(opened);
         assert_eq!(disk.state().pending_change_count(), pending_count_before);
         assert_eq!(reports.current().durable(), observed.durable());
-        assert_eq!(
-            recovered_count(&disk.state().crash(0)).unwrap(),
-            nth_sync as u64 - 1
-        );
+        assert_eq!(recovered_count(&disk.state().crash(0)).unwrap(), nth_sync as u64 - 1);
     }
 }
 
@@ -284,11 +257,7 @@ fn data_that_a_failed_sync_left_in_memory_is_rewritten_before_it_is_trusted() {
     // The process exits, and the operating system keeps running.
     let disk = disk.state().after_kill();
     let (opened, _) = open(&disk);
-    assert_eq!(
-        opened.durable(GROUP),
-        Lsn(2),
-        "its bytes are all there to be read"
-    );
+    assert_eq!(opened.durable(GROUP), Lsn(2), "its bytes are all there to be read");
     let crash_image = disk.state().crash(0);
     assert_eq!(recovered_count(&crash_image).unwrap(), 2);
 }
@@ -312,10 +281,7 @@ fn three_nodes_have_room_on_a_small_volume() {
             append_and_wait(&mut opened.wal, &reports, lsn, &[7; 256 << 10]);
         }
         let observed = reports.current();
-        assert_eq!(
-            (observed.failure, observed.disk_full_reports),
-            (None, vec![])
-        );
+        assert_eq!((observed.failure, observed.disk_full_reports), (None, vec![]));
     }
 }
 
@@ -345,10 +311,7 @@ fn a_directory_that_cannot_be_synced_is_rejected_with_a_remedy_and_left_unchange
         assert!(source.to_string().contains(remedy), "{source}");
         format_on(&disk, dir(), IDENTITY, DiskId(2)).unwrap();
     }
-    assert!(
-        rejection_count >= 3,
-        "the directory twice, the one above it once"
-    );
+    assert!(rejection_count >= 3, "the directory twice, the one above it once");
 }
 
 /// ST-17: three batches in one group, and its sync fails: none of the three is acknowledged, though
@@ -400,10 +363,7 @@ fn a_start_that_fails_can_be_repeated() {
             assert_eq!(recovered_count(&crash_image).unwrap(), 3);
         }
     }
-    assert!(
-        rejection_count >= 3,
-        "only {rejection_count} syncs while opening"
-    );
+    assert!(rejection_count >= 3, "only {rejection_count} syncs while opening");
 }
 
 /// A record longer than a segment gets a segment of its own size.
@@ -417,11 +377,7 @@ fn a_record_may_be_longer_than_a_segment() {
     append_and_wait(&mut opened.wal, &reports, 3, b"short");
     drop(opened);
     let (opened, _) = open(&disk);
-    let expected_records = [
-        (1, b"short".to_vec()),
-        (2, large_record),
-        (3, b"short".to_vec()),
-    ];
+    let expected_records = [(1, b"short".to_vec()), (2, large_record), (3, b"short".to_vec())];
     assert!(contents(&opened.records) == expected_records);
 }
 
@@ -431,11 +387,7 @@ fn a_record_may_be_longer_than_a_segment() {
 fn a_long_log_requests_a_reclaim_and_shrinks() {
     let disk = formatted_disk();
     let reports = Reports::default();
-    let options = Options {
-        segment_bytes: 2048,
-        reclaim_segments: 2,
-        ..test_options()
-    };
+    let options = Options { segment_bytes: 2048, reclaim_segments: 2, ..test_options() };
     let mut opened = open_with(&disk, &reports, options).unwrap();
     assert_eq!(opened.wal.reclaim(GROUP), None);
     let mut lsn = 0;
@@ -447,10 +399,7 @@ fn a_long_log_requests_a_reclaim_and_shrinks() {
         }
         assert!(lsn < 100, "never asked");
     };
-    assert!(
-        reclaim_before > Lsn(1) && reclaim_before <= Lsn(lsn + 1),
-        "{reclaim_before}"
-    );
+    assert!(reclaim_before > Lsn(1) && reclaim_before <= Lsn(lsn + 1), "{reclaim_before}");
     assert_eq!(opened.wal.reclaim(GroupId(5)), None);
     opened.wal.release(GROUP, reclaim_before);
     lsn += 1;
@@ -471,10 +420,7 @@ fn a_long_log_requests_a_reclaim_and_shrinks() {
 fn a_release_of_one_group_deletes_nothing_of_another() {
     let disk = formatted_disk();
     let reports = Reports::default();
-    let options = Options {
-        segment_bytes: 2048,
-        ..test_options()
-    };
+    let options = Options { segment_bytes: 2048, ..test_options() };
     let mut opened = open_with(&disk, &reports, options).unwrap();
     opened.wal.append(batch(GroupId(9), 1, &[b"other"]));
     append_range(&mut opened, &reports, 1..=6);
@@ -506,10 +452,7 @@ fn a_fully_released_log_keeps_its_last_lsn() {
 fn an_idle_log_seals_itself() {
     let disk = formatted_disk();
     let reports = Reports::default();
-    let options = Options {
-        seal_after: core::time::Duration::from_millis(1),
-        ..test_options()
-    };
+    let options = Options { seal_after: core::time::Duration::from_millis(1), ..test_options() };
     let mut opened = open_with(&disk, &reports, options).unwrap();
     append_and_wait(&mut opened.wal, &reports, 1, &payload(1));
     eventually("sealed", || group_offsets(&disk, 1).len() >= 2);

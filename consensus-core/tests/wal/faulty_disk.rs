@@ -191,10 +191,7 @@ impl FaultyDisk {
     /// Adds or replaces a file, durably.
     pub(crate) fn put(&self, file: &Path, bytes: Vec<u8>) {
         let mut state = self.state();
-        state.contents.push(Content {
-            live_bytes: bytes,
-            ..Content::default()
-        });
+        state.contents.push(Content { live_bytes: bytes, ..Content::default() });
         let content_id = state.contents.len() - 1;
         state.live_files.insert(file.to_owned(), content_id);
         state.sync_all();
@@ -248,10 +245,7 @@ impl State {
         let mut survival_flags =
             (0..).map(|bit_index| survives_at(bit_index).unwrap_or(survivor_mask == u64::MAX));
         let mut next_survives = move || survival_flags.next().unwrap_or(false);
-        let mut image = State {
-            live_files: self.durable_files.clone(),
-            ..State::default()
-        };
+        let mut image = State { live_files: self.durable_files.clone(), ..State::default() };
         for change in self.directory_changes.iter().filter(|_| next_survives()) {
             match change {
                 DirectoryChange::Create(path, content_id) => {
@@ -271,10 +265,7 @@ impl State {
             for change in content.unsynced_changes.iter().filter(|_| next_survives()) {
                 change.apply(&mut surviving_bytes);
             }
-            image.contents.push(Content {
-                live_bytes: surviving_bytes,
-                ..Content::default()
-            });
+            image.contents.push(Content { live_bytes: surviving_bytes, ..Content::default() });
         }
         image.sync_all();
         FaultyDisk::from_state(image)
@@ -310,22 +301,15 @@ impl State {
         self.faults.write_count += 1;
         let write_number = self.faults.write_count;
         let length = self.contents[content_id].live_bytes.len();
-        let other_files = self
-            .live_files
-            .values()
-            .filter(|other_id| **other_id != content_id);
-        let other_bytes: usize = other_files
-            .map(|other_id| self.contents[*other_id].live_bytes.len())
-            .sum();
+        let other_files = self.live_files.values().filter(|other_id| **other_id != content_id);
+        let other_bytes: usize =
+            other_files.map(|other_id| self.contents[*other_id].live_bytes.len()).sum();
         let required_bytes = (other_bytes + end.max(length)) as u64;
         let is_full = self
             .faults
             .full_from_write
             .is_some_and(|first_full_write| first_full_write <= write_number)
-            || self
-                .faults
-                .capacity
-                .is_some_and(|capacity| required_bytes > capacity)
+            || self.faults.capacity.is_some_and(|capacity| required_bytes > capacity)
             || (self.faults.files_cannot_grow && end > length + SMALL_FILE_BYTES);
         if is_full || self.faults.full_at_write == Some(write_number) {
             return Err(io::ErrorKind::StorageFull.into());
@@ -355,10 +339,7 @@ impl FileSystem for FaultyDisk {
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut state = self.state();
         state.begin_operation(Operation::List)?;
-        let paths = state
-            .live_files
-            .keys()
-            .filter(|file| file.parent() == Some(dir));
+        let paths = state.live_files.keys().filter(|file| file.parent() == Some(dir));
         let file_name_of =
             |file: &PathBuf| file.file_name().unwrap().to_string_lossy().into_owned();
         let file_names: Vec<_> = paths.map(file_name_of).collect();
@@ -399,9 +380,7 @@ impl FileSystem for FaultyDisk {
         state.contents.push(Content::default());
         let content_id = state.contents.len() - 1;
         state.live_files.insert(file.to_owned(), content_id);
-        state
-            .directory_changes
-            .push(DirectoryChange::Create(file.to_owned(), content_id));
+        state.directory_changes.push(DirectoryChange::Create(file.to_owned(), content_id));
         drop(state);
         Ok(Box::new(FaultyFile(self.clone(), content_id, None)))
     }
@@ -416,11 +395,7 @@ impl FileSystem for FaultyDisk {
     fn open_direct(&self, file: &Path) -> Option<Box<dyn LogFile>> {
         let state = self.state();
         let (content_id, alignment) = (*state.live_files.get(file)?, state.direct_alignment?);
-        Some(Box::new(FaultyFile(
-            self.clone(),
-            content_id,
-            Some(alignment),
-        )))
+        Some(Box::new(FaultyFile(self.clone(), content_id, Some(alignment))))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -443,9 +418,7 @@ impl FileSystem for FaultyDisk {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
         state.live_files.remove(file);
-        state
-            .directory_changes
-            .push(DirectoryChange::Remove(file.to_owned()));
+        state.directory_changes.push(DirectoryChange::Remove(file.to_owned()));
         if state.faults.deletes_concurrently {
             return Err(no_such_file());
         }
@@ -512,9 +485,7 @@ impl LogFile for FaultyFile {
         }
         state.begin_operation(Operation::Write)?;
         state.check_space(self.1, offset as usize + bytes.len())?;
-        let mut write_len = bytes
-            .len()
-            .min(state.faults.write_bytes_max.unwrap_or(usize::MAX));
+        let mut write_len = bytes.len().min(state.faults.write_bytes_max.unwrap_or(usize::MAX));
         if state.faults.full_at_write == Some(state.faults.write_count + 1) {
             write_len = write_len.min(bytes.len() / 2 + 1);
         }
@@ -527,9 +498,7 @@ impl LogFile for FaultyFile {
             let is_unchanged = |content: &[u8]| content.get(start..part_end) == Some(part);
             // A write that changes nothing cannot be lost.
             if !is_unchanged(&content.live_bytes) || !is_unchanged(&content.synced_bytes) {
-                content
-                    .unsynced_changes
-                    .push(Change::Write(start, part.to_vec()));
+                content.unsynced_changes.push(Change::Write(start, part.to_vec()));
             }
             overwrite(&mut content.live_bytes, start, part);
             start = part_end;
@@ -568,9 +537,7 @@ impl LogFile for FaultyFile {
         state.check_space(self.1, length as usize)?;
         let content = &mut state.contents[self.1];
         content.live_bytes.resize(length as usize, 0);
-        content
-            .unsynced_changes
-            .push(Change::Length(length as usize));
+        content.unsynced_changes.push(Change::Length(length as usize));
         Ok(())
     }
 
@@ -579,9 +546,7 @@ impl LogFile for FaultyFile {
         state.begin_operation(Operation::SetLen)?;
         let content = &mut state.contents[self.1];
         content.live_bytes.resize(length as usize, 0);
-        content
-            .unsynced_changes
-            .push(Change::Length(length as usize));
+        content.unsynced_changes.push(Change::Length(length as usize));
         Ok(())
     }
 }

@@ -27,10 +27,7 @@ fn total_bytes(disk: &FaultyDisk) -> u64 {
 fn a_node_starts_again_and_again_on_a_full_disk() {
     const CAPACITY_BYTES: u64 = 16 << 20;
     let (disk, filler_path) = (formatted_disk(), dir().join("../filler"));
-    let options = Options {
-        segment_bytes: 256 << 10,
-        ..test_options()
-    };
+    let options = Options { segment_bytes: 256 << 10, ..test_options() };
     for start_number in 1..=4 {
         let reports = Reports::default();
         let mut opened = open_with(&disk, &reports, options).expect("it starts");
@@ -38,10 +35,7 @@ fn a_node_starts_again_and_again_on_a_full_disk() {
         append_and_wait(&mut opened.wal, &reports, start_number as u64, b"a record");
         drop(opened);
         disk.delete(&filler_path);
-        disk.put(
-            &filler_path,
-            vec![1; (CAPACITY_BYTES - total_bytes(&disk)) as usize],
-        );
+        disk.put(&filler_path, vec![1; (CAPACITY_BYTES - total_bytes(&disk)) as usize]);
         disk.state().faults.capacity = Some(CAPACITY_BYTES);
     }
 }
@@ -57,12 +51,7 @@ fn released_segments_make_room_for_a_start() {
         append_range(&mut opened, &reports, last_lsn..=last_lsn);
     }
     opened.wal.release(GROUP, Lsn(last_lsn));
-    append_and_wait(
-        &mut opened.wal,
-        &reports,
-        last_lsn + 1,
-        &payload(last_lsn + 1),
-    );
+    append_and_wait(&mut opened.wal, &reports, last_lsn + 1, &payload(last_lsn + 1));
     let killed_disk = disk.state().after_kill();
     assert!(killed_disk.paths().contains(&segment_path(3)));
     killed_disk.delete(&dir().join("reserve"));
@@ -83,10 +72,7 @@ fn a_start_without_any_room_is_rejected() {
     let full_disk = disk.copy();
     full_disk.state().faults.full_from_write = Some(1);
     full_disk.delete(&dir().join("reserve"));
-    let options = Options {
-        segment_bytes: 256 << 10,
-        ..test_options()
-    };
+    let options = Options { segment_bytes: 256 << 10, ..test_options() };
     let result = open_with(&full_disk, &Reports::default(), options);
     assert!(matches!(result, Err(OpenError::Full { .. })));
     full_disk.state().faults.full_from_write = None;
@@ -97,10 +83,7 @@ fn a_start_without_any_room_is_rejected() {
 #[test]
 fn a_node_starts_on_a_full_disk_that_needs_space_to_create_a_file() {
     const CAPACITY_BYTES: u64 = 32 << 20;
-    let options = Options {
-        segment_bytes: 512 << 10,
-        ..test_options()
-    };
+    let options = Options { segment_bytes: 512 << 10, ..test_options() };
     // In the first case, the segment is taken from the reserve. In the second, it just fits.
     for (free_bytes, creation_bytes) in [(0, 700 << 10), (100 << 10, 200 << 10)] {
         let (disk, reports) = (formatted_disk(), Reports::default());
@@ -123,10 +106,7 @@ fn a_node_starts_on_a_full_disk_that_needs_space_to_create_a_file() {
 fn a_node_starts_after_its_log_has_filled_the_reserve() {
     const CAPACITY_BYTES: u64 = 32 << 20;
     const RECORD_COUNT: usize = 100;
-    let options = Options {
-        segment_bytes: 512 << 10,
-        ..test_options()
-    };
+    let options = Options { segment_bytes: 512 << 10, ..test_options() };
     let (disk, reports) = (formatted_disk(), Reports::default());
     let mut opened = open_with(&disk, &reports, options).expect("there is room");
     let filler = vec![1; (CAPACITY_BYTES - total_bytes(&disk)) as usize];

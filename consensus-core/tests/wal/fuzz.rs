@@ -45,11 +45,7 @@ fn replay(name: &str, check_input: &dyn Fn(&[u8])) {
 
 #[test]
 fn any_edits_of_a_log_are_detected_or_harmless() {
-    let images = [
-        crashed_log(),
-        stopped_log(),
-        multi_segment_log(small_segment_options(), 6),
-    ];
+    let images = [crashed_log(), stopped_log(), multi_segment_log(small_segment_options(), 6)];
     let check_input = |input: &[u8]| {
         let Some((selector, edits)) = input.split_first() else {
             return;
@@ -67,10 +63,7 @@ fn any_edits_of_a_log_are_detected_or_harmless() {
         let is_intact = inspect_result.is_ok_and(|inspection| inspection.problem.is_none());
         assert_eq!(locations_result.is_ok(), is_intact);
         let Ok(opened) = try_open(&disk, &Reports::default()) else {
-            assert!(
-                !is_intact,
-                "an inspection says sound, and the log does not open"
-            );
+            assert!(!is_intact, "an inspection says sound, and the log does not open");
             return;
         };
         assert!(is_intact, "an inspection finds damage, and the log opens");

@@ -28,10 +28,7 @@ fn a_segment_that_cannot_be_deleted_is_not_fatal() {
     opened.wal.release(GROUP, Lsn(last_lsn));
     append_range(&mut opened, &reports, last_lsn + 1..=last_lsn + 2);
     let observed = reports.current();
-    assert_eq!(
-        (observed.failure, observed.undeleted_files.len()),
-        (None, 1)
-    );
+    assert_eq!((observed.failure, observed.undeleted_files.len()), (None, 1));
     // A file that cannot be deleted does not prevent a start either.
     let killed_disk = disk.state().after_kill();
     killed_disk.state().faults.fails_deletions = true;
@@ -40,10 +37,7 @@ fn a_segment_that_cannot_be_deleted_is_not_fatal() {
 
     disk.state().faults.fails_deletions = false;
     drop(opened);
-    assert!(
-        !disk.paths().contains(&segment_path(1)),
-        "it was tried again"
-    );
+    assert!(!disk.paths().contains(&segment_path(1)), "it was tried again");
 }
 
 /// The directory is mounted into a read-only image, whose entries need no sync.

@@ -29,10 +29,7 @@ fn records_are_read_back_across_segments_and_restarts_until_they_are_released() 
         append_range(&mut opened, &reports, lsn..=lsn);
     }
     let reader = opened.wal.reader().unwrap();
-    assert_records(
-        &GroupRecords::on_disk(reader.clone(), GROUP, Lsn(40)),
-        1..=40,
-    );
+    assert_records(&GroupRecords::on_disk(reader.clone(), GROUP, Lsn(40)), 1..=40);
     opened.wal.release(GROUP, Lsn(18));
     assert_eq!(reader.read(GROUP, Lsn(3)).unwrap()[0].lsn, Lsn(18));
     assert_eq!(reader.read(GROUP, Lsn(41)).unwrap(), []);
@@ -40,15 +37,9 @@ fn records_are_read_back_across_segments_and_restarts_until_they_are_released() 
 
     for (bytes_max, is_on_disk) in [(2_000, true), (1 << 20, false)] {
         let (file_system, reports) = (Arc::new(disk.clone()), Reports::default());
-        let (_opened, records_by_group) = Wal::open_within(
-            file_system,
-            dir(),
-            IDENTITY,
-            test_options(),
-            reports,
-            bytes_max,
-        )
-        .unwrap();
+        let (_opened, records_by_group) =
+            Wal::open_within(file_system, dir(), IDENTITY, test_options(), reports, bytes_max)
+                .unwrap();
         assert_eq!(records_by_group[&GROUP].is_on_disk(), is_on_disk);
         assert_records(&records_by_group[&GROUP], 18..=40);
         assert!(

@@ -31,13 +31,8 @@ fn an_acknowledged_record_survives_a_restart() {
     let directory = TempDir::new().unwrap();
     let disk_id = format(directory.path(), IDENTITY).unwrap();
     let reports = Reports::default();
-    let mut opened = Wal::open(
-        directory.path(),
-        IDENTITY,
-        Options::default(),
-        reports.clone(),
-    )
-    .unwrap();
+    let mut opened =
+        Wal::open(directory.path(), IDENTITY, Options::default(), reports.clone()).unwrap();
     assert_eq!((opened.boot, opened.disk), (Boot(1), disk_id));
     assert!(opened.records.is_empty());
     append_and_wait(&mut opened.wal, &reports, 1, b"one");
@@ -45,21 +40,14 @@ fn an_acknowledged_record_survives_a_restart() {
     opened.wal.append(batch(GroupId(7), 1, &[b"other"]));
     drop(opened);
 
-    let opened = Wal::open(
-        directory.path(),
-        IDENTITY,
-        Options::default(),
-        Reports::default(),
-    )
-    .unwrap();
+    let opened =
+        Wal::open(directory.path(), IDENTITY, Options::default(), Reports::default()).unwrap();
     assert_eq!((opened.boot, opened.disk), (Boot(2), disk_id));
     let (own_records, other_group_records) = opened.records.split_at(4);
     let expected_payloads: [&[u8]; 4] = [b"one", b"two", b"", b"four"];
     assert_eq!(
         contents(own_records),
-        (1..)
-            .zip(expected_payloads.map(<[u8]>::to_vec))
-            .collect::<Vec<_>>()
+        (1..).zip(expected_payloads.map(<[u8]>::to_vec)).collect::<Vec<_>>()
     );
     assert_eq!(contents(other_group_records), [(1, b"other".to_vec())]);
     assert_eq!(opened.durable(GROUP), Lsn(4));
@@ -71,13 +59,8 @@ fn an_unforced_record_becomes_durable_by_itself() {
     let directory = TempDir::new().unwrap();
     format(directory.path(), IDENTITY).unwrap();
     let reports = Reports::default();
-    let mut opened = Wal::open(
-        directory.path(),
-        IDENTITY,
-        Options::default(),
-        reports.clone(),
-    )
-    .unwrap();
+    let mut opened =
+        Wal::open(directory.path(), IDENTITY, Options::default(), reports.clone()).unwrap();
     let mut lazy_batch = record(1, b"lazy");
     lazy_batch.forced = false;
     opened.wal.append(lazy_batch);
@@ -107,14 +90,9 @@ fn directories_and_files_are_readable_only_by_their_owner() {
     let reports = Reports::default();
     let mut opened = Wal::open(&data_dir, IDENTITY, Options::default(), reports.clone()).unwrap();
     append_and_wait(&mut opened.wal, &reports, 1, b"a password");
-    let open_result = SnapshotStore::open(
-        Arc::new(RealFileSystem),
-        &data_dir.join("s"),
-        IDENTITY.cluster,
-    );
-    let store_result = open_result
-        .unwrap()
-        .keep(&manifest(1), chunks(1).into_iter());
+    let open_result =
+        SnapshotStore::open(Arc::new(RealFileSystem), &data_dir.join("s"), IDENTITY.cluster);
+    let store_result = open_result.unwrap().keep(&manifest(1), chunks(1).into_iter());
     store_result.unwrap();
     drop(opened);
     assert_eq!(mode_of(directory.path()), 0o755);
@@ -131,10 +109,7 @@ fn directories_and_files_are_readable_only_by_their_owner() {
             }
         }
     }
-    assert!(
-        file_count >= 5,
-        "lock, identity, reserve, a segment, a snapshot"
-    );
+    assert!(file_count >= 5, "lock, identity, reserve, a segment, a snapshot");
 }
 
 #[test]
@@ -142,10 +117,7 @@ fn a_non_empty_directory_is_not_formatted() {
     let directory = TempDir::new().unwrap();
     format(directory.path(), IDENTITY).unwrap();
     let format_result = format(directory.path(), IDENTITY);
-    assert!(
-        matches!(format_result, Err(FormatError::NotEmpty { .. })),
-        "{format_result:?}"
-    );
+    assert!(matches!(format_result, Err(FormatError::NotEmpty { .. })), "{format_result:?}");
 }
 
 /// The disk is mounted as the data directory.
@@ -154,27 +126,14 @@ fn a_new_ext4_disk_counts_as_empty() {
     let directory = TempDir::new().unwrap();
     std::fs::create_dir_all(directory.path().join("lost+found")).unwrap();
     format(directory.path(), IDENTITY).unwrap();
-    Wal::open(
-        directory.path(),
-        IDENTITY,
-        Options::default(),
-        Reports::default(),
-    )
-    .unwrap();
+    Wal::open(directory.path(), IDENTITY, Options::default(), Reports::default()).unwrap();
 }
 
 #[test]
 fn an_open_log_cannot_be_opened_again() {
     let directory = TempDir::new().unwrap();
     format(directory.path(), IDENTITY).unwrap();
-    let open = || {
-        Wal::open(
-            directory.path(),
-            IDENTITY,
-            Options::default(),
-            Reports::default(),
-        )
-    };
+    let open = || Wal::open(directory.path(), IDENTITY, Options::default(), Reports::default());
     let first_open = open().unwrap();
     let error = open().map(drop).unwrap_err();
     assert!(matches!(error, OpenError::Locked { .. }));
@@ -200,12 +159,7 @@ fn a_sparse_reserve_is_reallocated() {
     let directory = TempDir::new().unwrap();
     format(directory.path(), IDENTITY).unwrap();
     let open_and_close = || {
-        let open_result = Wal::open(
-            directory.path(),
-            IDENTITY,
-            test_options(),
-            Reports::default(),
-        );
+        let open_result = Wal::open(directory.path(), IDENTITY, test_options(), Reports::default());
         drop(open_result.unwrap());
     };
     open_and_close();
@@ -220,10 +174,7 @@ fn a_sparse_reserve_is_reallocated() {
     let metadata_after = metadata();
     assert_eq!(metadata_after.len(), metadata_before.len());
     // Some file systems do not preallocate.
-    assert_eq!(
-        is_allocated(&metadata_after),
-        is_allocated(&metadata_before)
-    );
+    assert_eq!(is_allocated(&metadata_after), is_allocated(&metadata_before));
 }
 
 /// Release 0.1.0 opens a log only if its identity file has version 1, at byte 12.
@@ -233,13 +184,8 @@ fn a_log_that_the_first_release_must_not_open_is_marked_before_the_next_record()
     format(directory.path(), IDENTITY).unwrap();
     let identity_version = || std::fs::read(directory.path().join("identity")).unwrap()[12];
     let reports = Reports::default();
-    let mut opened = Wal::open(
-        directory.path(),
-        IDENTITY,
-        Options::default(),
-        reports.clone(),
-    )
-    .unwrap();
+    let mut opened =
+        Wal::open(directory.path(), IDENTITY, Options::default(), reports.clone()).unwrap();
     append_and_wait(&mut opened.wal, &reports, 1, b"one");
     assert_eq!(identity_version(), 1);
     opened.wal.forbid_downgrade();
@@ -247,13 +193,8 @@ fn a_log_that_the_first_release_must_not_open_is_marked_before_the_next_record()
     assert_eq!(identity_version(), 2);
     drop(opened);
 
-    let opened = Wal::open(
-        directory.path(),
-        IDENTITY,
-        Options::default(),
-        Reports::default(),
-    )
-    .unwrap();
+    let opened =
+        Wal::open(directory.path(), IDENTITY, Options::default(), Reports::default()).unwrap();
     assert_eq!(opened.durable(GROUP), Lsn(2));
     drop(opened);
     assert_eq!(identity_version(), 2, "a restart has forgotten it");
@@ -275,16 +216,9 @@ fn a_log_is_marked_against_the_first_release_even_without_a_new_record() {
 fn another_node_does_not_open_the_log() {
     let directory = TempDir::new().unwrap();
     format(directory.path(), IDENTITY).unwrap();
-    let other_identity = Identity {
-        node: NodeId(4),
-        ..IDENTITY
-    };
-    let open_result = Wal::open(
-        directory.path(),
-        other_identity,
-        Options::default(),
-        Reports::default(),
-    );
+    let other_identity = Identity { node: NodeId(4), ..IDENTITY };
+    let open_result =
+        Wal::open(directory.path(), other_identity, Options::default(), Reports::default());
     let Err(OpenError::Foreign { what, .. }) = open_result else {
         panic!("opened another node's log");
     };
@@ -311,12 +245,7 @@ fn a_backup_that_was_replaced_is_not_read_as_the_one_that_was_verified() {
     // The same chunk sizes as the first.
     store_snapshot(3, chunks(3));
     let first_backup = Backup::verify(&snapshot_path(1)).unwrap();
-    let read_backup = || {
-        first_backup
-            .chunks()
-            .unwrap()
-            .collect::<Result<Vec<_>, _>>()
-    };
+    let read_backup = || first_backup.chunks().unwrap().collect::<Result<Vec<_>, _>>();
     assert_eq!(read_backup().unwrap(), chunks(1));
     for later_index in [2, 3] {
         std::fs::rename(snapshot_path(later_index), first_backup.file()).unwrap();
@@ -331,10 +260,7 @@ fn the_bootstrap_file_has_room_for_every_node() {
     let directory = TempDir::new().unwrap();
     let mut bootstrap = Founding::default();
     let nodes = (1..=u16::MAX).map(NodeId);
-    bootstrap.disks = nodes
-        .clone()
-        .map(|node| (node, DiskId(u128::MAX)))
-        .collect();
+    bootstrap.disks = nodes.clone().map(|node| (node, DiskId(u128::MAX))).collect();
     bootstrap.founders = Founders::Nodes(nodes.collect());
     bootstrap.write(&RealFileSystem, directory.path()).unwrap();
     let read_result = Founding::read(&RealFileSystem, directory.path());
@@ -358,16 +284,12 @@ fn a_log_fails_when_its_directory_is_deleted_moved_or_replaced() {
     };
     let displacements: [&dyn Fn(&Path); 3] = [&delete, &rename, &replace_with_copy];
     let directory = TempDir::new().unwrap();
-    let options = Options {
-        segment_bytes: 64 << 10,
-        ..Options::default()
-    };
+    let options = Options { segment_bytes: 64 << 10, ..Options::default() };
     let mut logs = Vec::new();
     for (displacement_index, displace_dir) in displacements.into_iter().enumerate() {
         for needs_new_segment in [false, true] {
-            let data_dir = directory
-                .path()
-                .join(format!("{displacement_index}-{needs_new_segment}"));
+            let data_dir =
+                directory.path().join(format!("{displacement_index}-{needs_new_segment}"));
             format(&data_dir, IDENTITY).unwrap();
             let reports = Reports::default();
             let mut opened = Wal::open(&data_dir, IDENTITY, options, reports.clone()).unwrap();

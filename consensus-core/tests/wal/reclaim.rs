@@ -29,18 +29,9 @@ impl Registers {
     /// Eight registers of 1 KiB fill eight segments of 2 KiB, and the log asks at more than four.
     fn new(disk: &FaultyDisk) -> Self {
         let reports = Reports::default();
-        let options = Options {
-            segment_bytes: 2048,
-            reclaim_segments: 4,
-            ..test_options()
-        };
+        let options = Options { segment_bytes: 2048, reclaim_segments: 4, ..test_options() };
         let opened = open_with(disk, &reports, options).unwrap();
-        let mut registers = Self {
-            opened,
-            reports,
-            last_lsn: 0,
-            newest_lsns: vec![0; 8],
-        };
+        let mut registers = Self { opened, reports, last_lsn: 0, newest_lsns: vec![0; 8] };
         (0..8).for_each(|register| registers.write(register));
         registers
     }
@@ -79,10 +70,7 @@ impl Registers {
 fn a_log_whose_records_are_all_alive_is_not_rewritten_again_and_again() {
     let mut registers = Registers::new(&formatted_disk());
     let reclaim_count = (0..20).take_while(|_| registers.reclaim()).count();
-    assert!(
-        (1..20).contains(&reclaim_count),
-        "asked {reclaim_count} times"
-    );
+    assert!((1..20).contains(&reclaim_count), "asked {reclaim_count} times");
     let mut write_count = 0;
     while !registers.reclaim() {
         registers.write(0);
@@ -138,17 +126,11 @@ fn no_crash_loses_records_that_are_rewritten_or_brings_the_old_ones_back() {
     let (mut old_image_count, mut new_image_count) = (0, 0);
     for state in disk.history() {
         let pending_count = state.pending_change_count();
-        assert!(
-            pending_count <= 12,
-            "{pending_count} pending changes are too many"
-        );
+        assert!(pending_count <= 12, "{pending_count} pending changes are too many");
         for survivor_mask in 0..1_u64 << pending_count {
             let opened = try_open(&state.crash(survivor_mask), &Reports::default()).unwrap();
-            let (lsns, recovered_payloads): (Vec<_>, Vec<_>) = opened
-                .records
-                .iter()
-                .map(|record| (record.lsn.0, record.bytes.to_vec()))
-                .unzip();
+            let (lsns, recovered_payloads): (Vec<_>, Vec<_>) =
+                opened.records.iter().map(|record| (record.lsn.0, record.bytes.to_vec())).unzip();
             assert_eq!(recovered_payloads, records);
             match &lsns[..] {
                 [1, 2, 3] if state.acknowledged_lsn == 3 => old_image_count += 1,
@@ -170,9 +152,7 @@ fn the_log_is_short_again_when_the_records_of_a_silent_group_are_rewritten() {
     let disk = formatted_disk();
     let (mut opened, reports) = open(&disk);
     opened.wal.append(batch(IDLE_GROUP, 1, &[b"a", b"bc"]));
-    reports.wait_until("silent", |observed| {
-        observed.durable.contains_key(&IDLE_GROUP)
-    });
+    reports.wait_until("silent", |observed| observed.durable.contains_key(&IDLE_GROUP));
     let mut last_lsn = 0;
     let mut write_until = |opened: &mut Opened, is_done: &dyn Fn(&Opened) -> bool| {
         while !is_done(opened) {
@@ -182,19 +162,14 @@ fn the_log_is_short_again_when_the_records_of_a_silent_group_are_rewritten() {
             opened.wal.release(GROUP, Lsn(last_lsn));
         }
     };
-    write_until(&mut opened, &|opened| {
-        opened.wal.reclaim(IDLE_GROUP).is_some()
-    });
+    write_until(&mut opened, &|opened| opened.wal.reclaim(IDLE_GROUP).is_some());
     assert!(disk.paths().contains(&segment_path(1)));
 
     // The other group exceeds the limit, which does not affect this one.
     let last_lsns = BTreeMap::from([(IDLE_GROUP, Lsn(2)), (GROUP, Lsn(1))]);
     let read_idle_group = |bytes_max| {
         let mut records_by_group = read_short_groups(&disk, dir(), &last_lsns, bytes_max).unwrap();
-        assert_eq!(
-            (records_by_group.len(), records_by_group.remove(&GROUP)),
-            (2, Some(None))
-        );
+        assert_eq!((records_by_group.len(), records_by_group.remove(&GROUP)), (2, Some(None)));
         records_by_group.remove(&IDLE_GROUP).flatten()
     };
     assert_eq!((read_idle_group(0), read_idle_group(2)), (None, None));
@@ -204,14 +179,10 @@ fn the_log_is_short_again_when_the_records_of_a_silent_group_are_rewritten() {
         rewritten_batch.push(|out| out.extend_from_slice(&record.bytes));
     }
     assert!(opened.wal.write_anew(rewritten_batch));
-    write_until(&mut opened, &|opened| {
-        opened.wal.reclaim(IDLE_GROUP).is_none()
-    });
+    write_until(&mut opened, &|opened| opened.wal.reclaim(IDLE_GROUP).is_none());
     write_until(&mut opened, &|_| !disk.paths().contains(&segment_path(1)));
     let recovered_records = read_group(&disk, dir(), IDLE_GROUP, Lsn(4)).unwrap();
-    let recovered_records: Vec<_> = recovered_records
-        .iter()
-        .map(|r| (r.lsn.0, &r.bytes[..]))
-        .collect();
+    let recovered_records: Vec<_> =
+        recovered_records.iter().map(|r| (r.lsn.0, &r.bytes[..])).collect();
     assert_eq!(recovered_records, [(3, &b"a"[..]), (4, b"bc")]);
 }

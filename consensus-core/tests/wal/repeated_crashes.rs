@@ -72,10 +72,7 @@ fn p2_a_kill_and_then_a_loss_of_power_lose_nothing_that_was_acknowledged() {
     for payload_of in [small_payload, segment_filling_payload] {
         let disk = formatted_disk();
         let reports = Reports::default();
-        let options = Options {
-            segment_bytes: 1024,
-            ..test_options()
-        };
+        let options = Options { segment_bytes: 1024, ..test_options() };
         let mut opened = open_with(&disk, &reports, options).unwrap();
         disk.start_recording();
         for lsn in 1..=2 {
@@ -109,9 +106,7 @@ fn lose_power(
     let mut history = killed_disk.history();
     history.pop();
     drop(opened);
-    let states_during_open = history
-        .into_iter()
-        .map(|state| (state, Lsn(acknowledged_lsn)));
+    let states_during_open = history.into_iter().map(|state| (state, Lsn(acknowledged_lsn)));
     for (state, required_lsn) in states_during_open.chain([(state_after_open, reported_lsn)]) {
         for survivor_mask in 0..1_u64 << state.pending_change_count() {
             let image = state.crash(survivor_mask);
@@ -122,11 +117,7 @@ fn lose_power(
                 "kept {survivor_mask:b}: lost {required_lsn}"
             );
             let recovered_records = contents(&reopened.records);
-            assert!(
-                recovered_records
-                    .iter()
-                    .all(|(lsn, bytes)| *bytes == payload_of(*lsn))
-            );
+            assert!(recovered_records.iter().all(|(lsn, bytes)| *bytes == payload_of(*lsn)));
             image_count += 1;
         }
     }
@@ -138,23 +129,13 @@ fn lose_power(
 fn s10_writes_of_any_length_are_continued() {
     for write_bytes_max in [1, 2, 3, 7, 39, 40, 41, 100, 511, 512, 513] {
         let disk = formatted_disk();
-        set_faults(&disk, |faults| {
-            faults.write_bytes_max = Some(write_bytes_max)
-        });
+        set_faults(&disk, |faults| faults.write_bytes_max = Some(write_bytes_max));
         let (mut opened, reports) = open(&disk);
         append_range(&mut opened, &reports, 1..=3);
         let crashed_disk = disk.state().crash(0);
         drop(opened);
-        assert_eq!(
-            recovered_count(&crashed_disk).unwrap(),
-            3,
-            "{write_bytes_max} bytes at a time"
-        );
-        assert_eq!(
-            recovered_count(&disk).unwrap(),
-            3,
-            "{write_bytes_max} bytes at a time"
-        );
+        assert_eq!(recovered_count(&crashed_disk).unwrap(), 3, "{write_bytes_max} bytes at a time");
+        assert_eq!(recovered_count(&disk).unwrap(), 3, "{write_bytes_max} bytes at a time");
     }
 }
 
@@ -175,10 +156,7 @@ fn s3_corruption_in_a_released_record_is_reported_too() {
     let Err(OpenError::Damaged(damage)) = recovered_count(&image) else {
         panic!("not reported as damage");
     };
-    assert_eq!(
-        (damage.file, damage.offset),
-        (segment_path(3), group_offset as u64)
-    );
+    assert_eq!((damage.file, damage.offset), (segment_path(3), group_offset as u64));
     assert_eq!(damage.lost, Some((GROUP, Lsn(3))));
 }
 
@@ -214,10 +192,7 @@ fn st_05_a_damaged_record_is_never_denied() {
 fn large_records_among_small_ones_are_one_group() {
     let sizes = [10, 40_000, 20, 100_000, 0, 33_000];
     let payload_of = |lsn: usize| vec![lsn as u8; sizes[lsn - 1]];
-    let options = Options {
-        segment_bytes: 1 << 20,
-        ..test_options()
-    };
+    let options = Options { segment_bytes: 1 << 20, ..test_options() };
     for full_at_write in [None, Some(3), Some(5)] {
         let disk = formatted_disk();
         let reports = Reports::default();
@@ -233,11 +208,8 @@ fn large_records_among_small_ones_are_one_group() {
         reports.wait_durable(1 + sizes.len() as u64);
         let image = disk.state().crash(0);
         drop(opened);
-        let recovered_records = contents(
-            &open_with(&image, &Reports::default(), options)
-                .unwrap()
-                .records,
-        );
+        let recovered_records =
+            contents(&open_with(&image, &Reports::default(), options).unwrap().records);
         assert_eq!(recovered_records.len(), 7);
         assert!((2..).zip(records).eq(recovered_records.into_iter().skip(1)));
 

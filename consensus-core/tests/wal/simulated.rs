@@ -111,10 +111,7 @@ pub(crate) fn recovered_count(disk: &FaultyDisk) -> Result<u64, OpenError> {
     let recovered_records = contents(&opened.records);
     let record_count = recovered_records.len() as u64;
     let expected_records: Vec<_> = (1..=record_count).map(|lsn| (lsn, payload(lsn))).collect();
-    assert!(
-        recovered_records == expected_records,
-        "other records than were written"
-    );
+    assert!(recovered_records == expected_records, "other records than were written");
     Ok(record_count)
 }
 

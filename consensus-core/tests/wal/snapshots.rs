@@ -89,10 +89,7 @@ fn rf82_a_crash_anywhere_in_a_write_leaves_the_one_before() {
     for state in disk.history() {
         let was_reported = state.acknowledged_lsn > 0;
         let pending_count = state.pending_change_count();
-        assert!(
-            pending_count <= 12,
-            "{pending_count} pending changes are too many to try"
-        );
+        assert!(pending_count <= 12, "{pending_count} pending changes are too many to try");
         for survivor_mask in 0..1u64 << pending_count {
             crash_count += 1;
             let disk = state.crash(survivor_mask);
@@ -126,28 +123,15 @@ fn a_damaged_snapshot_is_rejected_by_name_and_left_alone() {
         disk.put(&file, bytes);
         let store = open_store(&disk);
         let error = read(&store, 5).expect_err("a flipped bit is seen");
-        assert!(
-            error.to_string().contains(&*file.to_string_lossy()),
-            "{error}"
-        );
-        assert!(
-            store.outgoing(manifest(5).id).is_err(),
-            "it is not sent to any peer"
-        );
+        assert!(error.to_string().contains(&*file.to_string_lossy()), "{error}");
+        assert!(store.outgoing(manifest(5).id).is_err(), "it is not sent to any peer");
         assert_eq!(store.damage(), [error]);
-        assert_eq!(
-            disk.paths(),
-            std::slice::from_ref(&file),
-            "it is not deleted"
-        );
+        assert_eq!(disk.paths(), std::slice::from_ref(&file), "it is not deleted");
     }
     for length in 0..intact_bytes.len() {
         let disk = disk.copy();
         disk.put(&file, intact_bytes[..length].to_vec());
-        assert!(
-            read(&open_store(&disk), 5).is_err(),
-            "cut to {length} bytes"
-        );
+        assert!(read(&open_store(&disk), 5).is_err(), "cut to {length} bytes");
     }
 }
 
@@ -158,10 +142,7 @@ fn a_full_disk_leaves_no_partial_file_and_keeps_stored_snapshots() {
     let store = open_store(&disk);
     disk.state().faults.files_cannot_grow = true;
     let result = store.keep(&manifest(9), chunks(9).into_iter());
-    assert!(
-        matches!(result, Err(SnapshotError::Io { .. })),
-        "{result:?}"
-    );
+    assert!(matches!(result, Err(SnapshotError::Io { .. })), "{result:?}");
     assert_eq!(disk.paths().len(), 1);
     assert_eq!(read(&store, 5).unwrap(), chunks(5));
     disk.state().faults.files_cannot_grow = false;
@@ -190,10 +171,7 @@ fn a_state_that_panics_while_it_is_read_leaves_nothing_behind() {
 fn an_unfinished_snapshot_may_vanish_while_the_directory_is_opened() {
     let disk = FaultyDisk::default();
     store_snapshot(&disk, 5);
-    drop(
-        disk.create(&dir().join("6.writing"))
-            .expect("there is room"),
-    );
+    drop(disk.create(&dir().join("6.writing")).expect("there is room"));
     disk.state().faults.deletes_concurrently = true;
     assert_eq!(read(&open_store(&disk), 5).expect("it is whole"), chunks(5));
     assert_eq!(disk.paths().len(), 1);
@@ -206,10 +184,7 @@ fn an_abandoned_snapshot_is_not_synced() {
     let store = open_store(&disk);
     let syncs_before = disk.state().faults.sync_count;
     let store_result = store.keep_while(&manifest(5), chunks(5).into_iter(), || false);
-    assert!(
-        matches!(store_result, Err(SnapshotError::Stopped { .. })),
-        "{store_result:?}"
-    );
+    assert!(matches!(store_result, Err(SnapshotError::Stopped { .. })), "{store_result:?}");
     assert_eq!(disk.state().faults.sync_count, syncs_before);
     assert_eq!(disk.paths().len(), 0);
 }
@@ -219,9 +194,7 @@ fn a_snapshot_is_deleted_when_the_log_depends_on_a_newer_one_and_it_has_no_reade
     let disk = FaultyDisk::default();
     let store = open_store(&disk);
     for index in [5, 9] {
-        store
-            .keep(&manifest(index), chunks(index).into_iter())
-            .unwrap();
+        store.keep(&manifest(index), chunks(index).into_iter()).unwrap();
     }
     let reader = store.outgoing(manifest(5).id).unwrap();
     assert_eq!(store.retire_before(manifest(9).id), Ok(0));
@@ -237,15 +210,10 @@ fn a_snapshot_is_deleted_when_the_log_depends_on_a_newer_one_and_it_has_no_reade
 fn a_second_snapshot_at_the_current_index_is_deleted() {
     let disk = FaultyDisk::default();
     let store = open_store(&disk);
-    let received_manifest = Manifest {
-        id: SnapshotId(8 << 64 | 5),
-        ..manifest(5)
-    };
+    let received_manifest = Manifest { id: SnapshotId(8 << 64 | 5), ..manifest(5) };
     let [_, current_manifest, unrecorded_manifest] = [manifest(5), received_manifest, manifest(9)]
         .map(|manifest| store.keep(&manifest, chunks(5).into_iter()).unwrap());
-    store
-        .retire_orphans(Some(current_manifest.id), Index(9))
-        .unwrap();
+    store.retire_orphans(Some(current_manifest.id), Index(9)).unwrap();
     assert_eq!(store.manifests(), [current_manifest, unrecorded_manifest]);
     assert_eq!(disk.paths().len(), 2);
 }
@@ -255,17 +223,10 @@ fn a_received_snapshot_is_deleted_once_the_log_has_overtaken_it() {
     let disk = FaultyDisk::default();
     let [current_manifest, received_manifest] = [5, 9].map(|index| store_snapshot(&disk, index));
     let store = open_store(&disk);
-    assert!(
-        store.receive(&received_manifest).unwrap().is_none(),
-        "the file is already there"
-    );
-    store
-        .retire_orphans(Some(current_manifest.id), Index(8))
-        .unwrap();
+    assert!(store.receive(&received_manifest).unwrap().is_none(), "the file is already there");
+    store.retire_orphans(Some(current_manifest.id), Index(8)).unwrap();
     assert_eq!(store.manifests().len(), 2);
-    store
-        .retire_orphans(Some(current_manifest.id), Index(9))
-        .unwrap();
+    store.retire_orphans(Some(current_manifest.id), Index(9)).unwrap();
     assert_eq!(store.manifests(), [current_manifest]);
 }
 
@@ -280,9 +241,7 @@ fn a_received_snapshot_is_deleted_once_every_delivery_was_ignored() {
     }
     for remaining_file_count in [2, 1] {
         store.mark_ignored(received_manifest.id);
-        store
-            .retire_orphans(Some(current_manifest.id), Index(5))
-            .unwrap();
+        store.retire_orphans(Some(current_manifest.id), Index(5)).unwrap();
         assert_eq!(disk.paths().len(), remaining_file_count);
     }
     assert_eq!(store.manifests(), [current_manifest]);
@@ -308,18 +267,12 @@ fn a_file_that_cannot_be_deleted_stops_nothing_and_is_deleted_later() {
     let disk = FaultyDisk::default();
     store_snapshot(&disk, 5);
     store_snapshot(&disk, 7);
-    drop(
-        disk.create(&dir().join("6.writing"))
-            .expect("there is room"),
-    );
+    drop(disk.create(&dir().join("6.writing")).expect("there is room"));
     disk.state().faults.fails_deletions = true;
     let store = open_store(&disk);
     store.keep(&manifest(9), chunks(9).into_iter()).unwrap();
     let result = store.retire_before(manifest(9).id);
-    assert!(
-        matches!(result, Err(SnapshotError::Io { .. })),
-        "{result:?}"
-    );
+    assert!(matches!(result, Err(SnapshotError::Io { .. })), "{result:?}");
     assert_eq!(disk.paths().len(), 4);
     disk.state().faults.fails_deletions = false;
     store.keep(&manifest(11), chunks(11).into_iter()).unwrap();
@@ -338,13 +291,8 @@ fn a_snapshot_that_was_damaged_later_is_replaced_by_the_next_state() {
     assert!(matches!(error, SnapshotError::Damaged { .. }), "{error}");
     assert!(store.outgoing(manifest(5).id).is_err());
     // Another node had sent it, so the ids differ.
-    let duplicate_manifest = Manifest {
-        id: SnapshotId(8 << 64 | 5),
-        ..manifest(5)
-    };
-    let stored_manifest = store
-        .keep(&duplicate_manifest, chunks(5).into_iter())
-        .unwrap();
+    let duplicate_manifest = Manifest { id: SnapshotId(8 << 64 | 5), ..manifest(5) };
+    let stored_manifest = store.keep(&duplicate_manifest, chunks(5).into_iter()).unwrap();
     assert_eq!(stored_manifest.id, manifest(5).id);
     // Other nodes tell the two apart by size, and so never resume a copy of the first with bytes of
     // the second.
@@ -387,10 +335,7 @@ fn a_received_snapshot_is_identical_and_not_received_twice() {
     let target_store = open_store(&target_disk);
     copy_into(&target_store, &manifest, &bytes).unwrap();
     assert_eq!(read(&target_store, 5).unwrap(), chunks(5));
-    assert!(
-        target_store.receive(&manifest).unwrap().is_none(),
-        "twice is success"
-    );
+    assert!(target_store.receive(&manifest).unwrap().is_none(), "twice is success");
 }
 
 #[test]
@@ -402,23 +347,13 @@ fn a_copy_that_does_not_match_its_manifest_is_never_kept() {
     bytes[60] ^= 1;
     assert!(copy_into(&target_store, &manifest, &bytes).is_err());
     bytes[60] ^= 1;
-    let wrong_manifest = Manifest {
-        index: Index(6),
-        ..manifest.clone()
-    };
+    let wrong_manifest = Manifest { index: Index(6), ..manifest.clone() };
     assert!(copy_into(&target_store, &wrong_manifest, &bytes).is_err());
     let mut oversized_transfer = target_store.receive(&manifest).unwrap().unwrap();
     oversized_transfer.write(&bytes).unwrap();
-    assert!(
-        oversized_transfer.write(b"!").is_err(),
-        "more than was announced"
-    );
+    assert!(oversized_transfer.write(b"!").is_err(), "more than was announced");
     target_store.discard(oversized_transfer);
-    assert!(
-        target_disk.paths().is_empty(),
-        "nothing is left: {:?}",
-        target_disk.paths()
-    );
+    assert!(target_disk.paths().is_empty(), "nothing is left: {:?}", target_disk.paths());
 }
 
 #[test]
@@ -437,9 +372,7 @@ fn a_snapshot_round_trips_on_real_files() {
     let dir = directory.path().join("snapshots");
     let open = || SnapshotStore::open(Arc::new(RealFileSystem), &dir, IDENTITY.cluster).unwrap();
     let large_chunks: Vec<Bytes> = (0..30u8).map(|i| vec![i; 400 << 10].into()).collect();
-    open()
-        .keep(&manifest(5), large_chunks.clone().into_iter())
-        .unwrap();
+    open().keep(&manifest(5), large_chunks.clone().into_iter()).unwrap();
     assert_eq!(read(&open(), 5).unwrap(), large_chunks);
 }
 
@@ -449,10 +382,7 @@ fn a_large_snapshot_is_verified_before_its_second_chunk_instead_of_on_opening() 
     let disk = FaultyDisk::default();
     let state_chunks = vec![Bytes::from(vec![7; 1 << 20]); 5];
     let store_result = open_store(&disk).keep(&manifest(5), state_chunks.clone().into_iter());
-    assert_eq!(
-        open_store(&disk).manifests(),
-        [store_result.expect("there is room")]
-    );
+    assert_eq!(open_store(&disk).manifests(), [store_result.expect("there is room")]);
     assert!(read(&open_store(&disk), 5) == Ok(state_chunks));
 
     let file = first_file(&disk);
@@ -474,10 +404,8 @@ fn checkpoints_retire_a_full_snapshot_unless_it_is_retained() {
     store_snapshot(&disk, 4);
     let full_snapshot = store_snapshot(&disk, 5);
     let store = open_store(&disk);
-    let checkpoint = Manifest {
-        id: SnapshotId::of_checkpoint(IDENTITY.node, Index(6)),
-        ..manifest(6)
-    };
+    let checkpoint =
+        Manifest { id: SnapshotId::of_checkpoint(IDENTITY.node, Index(6)), ..manifest(6) };
     let store_result = store.keep(&checkpoint, chunks(6).into_iter());
     store_result.expect("there is room");
     let retention_guard = store.retain_full();

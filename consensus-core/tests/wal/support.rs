@@ -15,10 +15,7 @@ use std::{
 };
 
 pub(crate) const GROUP: GroupId = GroupId(0);
-pub(crate) const IDENTITY: Identity = Identity {
-    cluster: ClusterId(0xc1),
-    node: NodeId(3),
-};
+pub(crate) const IDENTITY: Identity = Identity { cluster: ClusterId(0xc1), node: NodeId(3) };
 
 /// The reports of a disk.
 #[derive(Clone, Debug, Default)]
@@ -52,22 +49,15 @@ impl Reports {
     ) -> ObservedReports {
         let observed = self.0.0.lock().expect("no panic under the lock");
         let timeout = Duration::from_secs(60);
-        let wait_result = self
-            .0
-            .1
-            .wait_timeout_while(observed, timeout, |observed| !is_done(observed));
+        let wait_result =
+            self.0.1.wait_timeout_while(observed, timeout, |observed| !is_done(observed));
         let (observed, timeout_result) = wait_result.expect("no panic under the lock");
-        assert!(
-            !timeout_result.timed_out(),
-            "never {description}: {observed:?}"
-        );
+        assert!(!timeout_result.timed_out(), "never {description}: {observed:?}");
         observed.clone()
     }
 
     pub(crate) fn wait_durable(&self, lsn: u64) {
-        self.wait_until(&format!("durable up to {lsn}"), |observed| {
-            observed.durable() >= Lsn(lsn)
-        });
+        self.wait_until(&format!("durable up to {lsn}"), |observed| observed.durable() >= Lsn(lsn));
     }
 
     pub(crate) fn current(&self) -> ObservedReports {
@@ -126,17 +116,10 @@ pub(crate) fn append_and_wait(wal: &mut Wal, reports: &Reports, lsn: u64, bytes:
 }
 
 pub(crate) fn contents(records: &[Recovered]) -> Vec<(u64, Vec<u8>)> {
-    records
-        .iter()
-        .map(|record| (record.lsn.0, record.bytes.to_vec()))
-        .collect()
+    records.iter().map(|record| (record.lsn.0, record.bytes.to_vec())).collect()
 }
 
 /// Small segments. Seals are only written at the end.
 pub(crate) fn test_options() -> Options {
-    Options {
-        segment_bytes: 8 << 10,
-        seal_after: Duration::from_secs(3600),
-        ..Options::default()
-    }
+    Options { segment_bytes: 8 << 10, seal_after: Duration::from_secs(3600), ..Options::default() }
 }

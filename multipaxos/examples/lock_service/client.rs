@@ -77,20 +77,13 @@ const LEASE_LOST: &str = "lost: the lease has run out";
 impl Holder {
     pub(crate) async fn open(mut caller: Caller, lease: Duration) -> AnyResult<Self> {
         let valid_until = Instant::now() + lease;
-        let open_operation = Operation::Open {
-            lease: lease.as_millis() as u64,
-        };
+        let open_operation = Operation::Open { lease: lease.as_millis() as u64 };
         let Outcome::Session { session } = caller.execute(&open_operation).await? else {
             return Err("the service does not open sessions".into());
         };
         // Retry for as long as the service is unavailable: the lease bounds `execute`.
         caller.0.patience = Duration::MAX;
-        Ok(Self {
-            caller,
-            session,
-            lease,
-            valid_until,
-        })
+        Ok(Self { caller, session, lease, valid_until })
     }
 
     /// Returns the service's response, if it arrives while the lease is known to be valid.
@@ -120,11 +113,7 @@ impl Holder {
     /// Waits until the lock is granted.
     pub(crate) async fn lock(&mut self, name: &Bytes) -> AnyResult<Token> {
         let (session, name) = (self.session, name.clone());
-        let mut operation = Operation::Acquire {
-            session,
-            name: name.clone(),
-            waits: true,
-        };
+        let mut operation = Operation::Acquire { session, name: name.clone(), waits: true };
         loop {
             if let Outcome::Held { token } = self.execute(&operation).await? {
                 return Ok(token);

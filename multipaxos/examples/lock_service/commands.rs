@@ -26,11 +26,7 @@ pub(crate) enum Operation {
     /// Closes the session and passes its locks to the waiting sessions.
     Close { session: SessionId },
     /// Acquires the lock. If the lock is held, the session optionally joins its queue.
-    Acquire {
-        session: SessionId,
-        name: Bytes,
-        waits: bool,
-    },
+    Acquire { session: SessionId, name: Bytes, waits: bool },
     /// Releases the lock, or leaves its queue.
     Release { session: SessionId, name: Bytes },
     /// Queries whether the session holds the lock, or its position in the queue.

@@ -83,36 +83,24 @@ async fn run_command(stderr: NonBlocking) -> AnyResult<()> {
     let operation = match command[..] {
         ["hold", name, seconds] => return hold(&cluster_dir, name, parse_lease(seconds)?).await,
         ["watch", prefix] => return watch(&cluster_dir.client()?, prefix).await,
-        ["open", seconds] => Operation::Open {
-            lease: parse_lease(seconds)?.as_millis() as u64,
-        },
-        ["keep", session] => Operation::Keep {
-            session: session.parse()?,
-        },
-        ["close", session] => Operation::Close {
-            session: session.parse()?,
-        },
+        ["open", seconds] => Operation::Open { lease: parse_lease(seconds)?.as_millis() as u64 },
+        ["keep", session] => Operation::Keep { session: session.parse()? },
+        ["close", session] => Operation::Close { session: session.parse()? },
         [verb @ ("lock" | "try-lock"), session, name] => Operation::Acquire {
             session: session.parse()?,
             name: name.to_owned().into(),
             waits: verb == "lock",
         },
-        ["release", session, name] => Operation::Release {
-            session: session.parse()?,
-            name: name.to_owned().into(),
-        },
+        ["release", session, name] => {
+            Operation::Release { session: session.parse()?, name: name.to_owned().into() }
+        }
         // The offset grows at each restore by more than the number of commands logged in between,
         // because a cluster logs less than one command per microsecond.
-        ["raise"] => Operation::Raise {
-            by: UNIX_EPOCH.elapsed()?.as_micros() as u64,
-        },
-        ["check", name, token] => Operation::Check {
-            name: name.to_owned().into(),
-            token: token.parse()?,
-        },
-        ["holder", name] => Operation::Holder {
-            name: name.to_owned().into(),
-        },
+        ["raise"] => Operation::Raise { by: UNIX_EPOCH.elapsed()?.as_micros() as u64 },
+        ["check", name, token] => {
+            Operation::Check { name: name.to_owned().into(), token: token.parse()? }
+        }
+        ["holder", name] => Operation::Holder { name: name.to_owned().into() },
         _ => return Err(USAGE.into()),
     };
     let client = cluster_dir.client()?;
@@ -132,9 +120,7 @@ async fn run_node(cluster_dir: &ClusterDir, node: NodeId, stderr: NonBlocking) -
     // Log the node's events, such as leader changes.
     let subscriber = tracing_subscriber::fmt().with_writer(stderr);
     subscriber.with_ansi(false).init();
-    let mut node = cluster_dir
-        .start::<MultiPaxos, _>(node, Service::default())
-        .await?;
+    let mut node = cluster_dir.start::<MultiPaxos, _>(node, Service::default()).await?;
     node.keep_time(TICK_INTERVAL, |tick| encode(&Operation::Tick { tick }))?;
     Ok(node.wait().await?)
 }
@@ -143,16 +129,16 @@ fn print_outcome(outcome: Outcome) -> AnyResult<()> {
     match outcome {
         Outcome::Session { session } => println!("{session}"),
         Outcome::Held { token } => println!("{token}"),
-        Outcome::Waiting {
-            before: sessions_ahead,
-        } => println!("waiting, {sessions_ahead} before it"),
+        Outcome::Waiting { before: sessions_ahead } => {
+            println!("waiting, {sessions_ahead} before it")
+        }
         Outcome::Busy { token } => return Err(format!("held under token {token}").into()),
         Outcome::NotHeld {} => return Err("the session neither holds it nor waits for it".into()),
         Outcome::Free {} => return Err("the lock is free".into()),
         Outcome::Sequencer { is_valid: false } => return Err("stale".into()),
         Outcome::NotRaised { .. } => {
             return Err(
-                "not raised: this machine's clock is behind the one of the last time".into(),
+                "not raised: this machine's clock is behind the one of the last time".into()
             );
         }
         _ => {}
@@ -185,19 +171,8 @@ async fn watch(client: &Client, prefix: &str) -> AnyResult<()> {
     let mut after_index = u64::MAX;
     loop {
         let prefix = prefix.to_owned().into();
-        match query(
-            client,
-            &Operation::Events {
-                prefix,
-                after: after_index,
-            },
-        )
-        .await?
-        {
-            Outcome::Events {
-                until: until_index,
-                events,
-            } => {
+        match query(client, &Operation::Events { prefix, after: after_index }).await? {
+            Outcome::Events { until: until_index, events } => {
                 if after_index == u64::MAX {
                     println!("watching from {until_index}");
                 }

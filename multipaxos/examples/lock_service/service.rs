@@ -27,10 +27,7 @@ pub(crate) struct Session {
 
 impl Session {
     const fn new(lease: Duration) -> Self {
-        Self {
-            lease,
-            expires_at: NEVER,
-        }
+        Self { lease, expires_at: NEVER }
     }
 
     /// Creates a session whose lease starts now. The state has the millisecond range of a snapshot,
@@ -88,12 +85,7 @@ impl Service {
 
     fn record_event(&mut self, index: u64, name: Bytes, token: Token, change: Change) {
         self.last_event_index = index;
-        self.push_event(Event {
-            at: index,
-            name,
-            token,
-            change,
-        });
+        self.push_event(Event { at: index, name, token, change });
         // Discard all events of a log index together: one tick can expire many sessions.
         while (self.events.len() > EVENTS_MAX || self.event_bytes > EVENT_BYTES_MAX)
             && let Some(oldest_event) = self.events.pop_front()
@@ -128,8 +120,7 @@ impl Service {
         }
         let mut lost_locks = Vec::new();
         for (name, lock) in &mut self.locks {
-            lock.waiting
-                .retain(|waiter| self.sessions.contains_key(waiter));
+            lock.waiting.retain(|waiter| self.sessions.contains_key(waiter));
             if !self.sessions.contains_key(&lock.holder) {
                 lost_locks.push(name.clone());
             }
@@ -161,11 +152,7 @@ impl Service {
         should_wait: bool,
     ) -> Outcome {
         let Some(lock) = self.locks.get_mut(&name) else {
-            let lock = Lock {
-                holder: session,
-                token: index,
-                waiting: VecDeque::new(),
-            };
+            let lock = Lock { holder: session, token: index, waiting: VecDeque::new() };
             self.locks.insert(name.clone(), lock);
             self.record_event(index, name, index, Change::Granted);
             return Outcome::Held { token: index };
@@ -174,9 +161,7 @@ impl Service {
             lock.waiting.push_back(session);
         }
         match self.lock_status(session, &name) {
-            Outcome::NotHeld {} => Outcome::Busy {
-                token: self.locks[&name].token,
-            },
+            Outcome::NotHeld {} => Outcome::Busy { token: self.locks[&name].token },
             status => status,
         }
     }
@@ -185,10 +170,7 @@ impl Service {
         match self.lock_status(session, name) {
             Outcome::Held { .. } => self.pass_lock_to_next_waiter(index, name, Change::Released),
             Outcome::Waiting { .. } => {
-                let lock = self
-                    .locks
-                    .get_mut(name)
-                    .expect("the session is queued for this lock");
+                let lock = self.locks.get_mut(name).expect("the session is queued for this lock");
                 lock.waiting.retain(|waiter| *waiter != session);
             }
             other => return other,
@@ -204,27 +186,20 @@ impl Service {
             return Outcome::Held { token: lock.token };
         }
         match lock.waiting.iter().position(|waiter| *waiter == session) {
-            Some(queue_position) => Outcome::Waiting {
-                before: queue_position as u64,
-            },
+            Some(queue_position) => Outcome::Waiting { before: queue_position as u64 },
             None => Outcome::NotHeld {},
         }
     }
 
     fn events(&self, prefix: &Bytes, after_index: u64) -> Outcome {
         if after_index < self.discarded_through {
-            return Outcome::Forgotten {
-                until: self.last_event_index,
-            };
+            return Outcome::Forgotten { until: self.last_event_index };
         }
         let first_position = self.events.partition_point(|event| event.at <= after_index);
         let events = self.events.range(first_position..);
         Outcome::Events {
             until: self.last_event_index,
-            events: events
-                .filter(|event| event.name.starts_with(prefix))
-                .cloned()
-                .collect(),
+            events: events.filter(|event| event.name.starts_with(prefix)).cloned().collect(),
         }
     }
 
@@ -238,9 +213,7 @@ impl Service {
                 is_valid: self.locks.get(name).is_some_and(|l| l.token == *token),
             },
             Operation::Holder { name } => match self.locks.get(name) {
-                Some(lock) => Outcome::Session {
-                    session: lock.holder,
-                },
+                Some(lock) => Outcome::Session { session: lock.holder },
                 None => Outcome::Free {},
             },
             Operation::Events { prefix, after } => self.events(prefix, *after),
@@ -253,9 +226,7 @@ impl Service {
         match operation {
             Operation::Tick { tick } => self.tick(index, tick),
             Operation::Raise { by } if by <= self.index_offset => {
-                return Outcome::NotRaised {
-                    above: self.index_offset,
-                };
+                return Outcome::NotRaised { above: self.index_offset };
             }
             Operation::Raise { by } => self.index_offset = by,
             Operation::EarlierOpen { lease } => {
@@ -286,11 +257,9 @@ impl Service {
                 *session = Session::starting_at(now, session.lease);
             }
             Operation::Close { session } => self.end_sessions(index, &[session]),
-            Operation::Acquire {
-                session,
-                name,
-                waits,
-            } => return self.acquire(index, session, name, waits),
+            Operation::Acquire { session, name, waits } => {
+                return self.acquire(index, session, name, waits);
+            }
             Operation::Release { session, name } => return self.release(index, session, &name),
             query => return self.evaluate_query(&query),
         }

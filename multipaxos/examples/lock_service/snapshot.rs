@@ -11,28 +11,11 @@ use std::time::Duration;
 /// A part of a snapshot.
 #[derive(Clone, Debug)]
 enum Piece {
-    Head {
-        clock: LogClock,
-        last_event_index: u64,
-        discarded_through: u64,
-    },
-    Session {
-        id: u64,
-        lease: u64,
-        expires_at_ms: u64,
-    },
-    Lock {
-        name: Bytes,
-        holder: u64,
-        token: u64,
-        waiting: Vec<u64>,
-    },
-    Happened {
-        event: Event,
-    },
-    Raised {
-        by: u64,
-    },
+    Head { clock: LogClock, last_event_index: u64, discarded_through: u64 },
+    Session { id: u64, lease: u64, expires_at_ms: u64 },
+    Lock { name: Bytes, holder: u64, token: u64, waiting: Vec<u64> },
+    Happened { event: Event },
+    Raised { by: u64 },
 }
 
 codec! {
@@ -56,14 +39,11 @@ impl Service {
             last_event_index: self.last_event_index,
             discarded_through: self.discarded_through,
         };
-        let sessions = self
-            .sessions
-            .into_iter()
-            .map(|(id, session)| Piece::Session {
-                id,
-                lease: millis(session.lease),
-                expires_at_ms: millis(session.expires_at),
-            });
+        let sessions = self.sessions.into_iter().map(|(id, session)| Piece::Session {
+            id,
+            lease: millis(session.lease),
+            expires_at_ms: millis(session.expires_at),
+        });
         let locks = self.locks.into_iter().map(|(name, lock)| Piece::Lock {
             name,
             holder: lock.holder,
@@ -73,9 +53,8 @@ impl Service {
         let events = self.events.into_iter();
         let events = events.map(|event| Piece::Happened { event });
         // Earlier versions cannot decode this piece.
-        let offset_piece = (self.index_offset > 0).then_some(Piece::Raised {
-            by: self.index_offset,
-        });
+        let offset_piece =
+            (self.index_offset > 0).then_some(Piece::Raised { by: self.index_offset });
         let pieces = std::iter::once(head).chain(offset_piece);
         let pieces = pieces.chain(sessions).chain(locks);
         Box::new(pieces.chain(events).map(|piece| encode(&piece)))
@@ -85,34 +64,17 @@ impl Service {
         let mut service = Self::default();
         for chunk in chunks {
             match Piece::decode(chunk).map_err(|_| "not a piece of a lock service")? {
-                Piece::Head {
-                    clock,
-                    last_event_index,
-                    discarded_through,
-                } => {
+                Piece::Head { clock, last_event_index, discarded_through } => {
                     (service.clock, service.last_event_index) = (clock, last_event_index);
                     service.discarded_through = discarded_through;
                 }
-                Piece::Session {
-                    id,
-                    lease,
-                    expires_at_ms,
-                } => {
+                Piece::Session { id, lease, expires_at_ms } => {
                     let [lease, expires_at] = [lease, expires_at_ms].map(Duration::from_millis);
                     service.sessions.insert(id, Session { lease, expires_at });
                 }
-                Piece::Lock {
-                    name,
-                    holder,
-                    token,
-                    waiting,
-                } => {
+                Piece::Lock { name, holder, token, waiting } => {
                     let waiting = waiting.into();
-                    let lock = Lock {
-                        holder,
-                        token,
-                        waiting,
-                    };
+                    let lock = Lock { holder, token, waiting };
                     service.locks.insert(name, lock);
                 }
                 Piece::Happened { event } => service.push_event(event),

@@ -22,10 +22,7 @@ fn rejections(cluster: &Cluster, leader: u16) -> Vec<Reason> {
 
 /// Three nodes whose leader has at most one slot in flight.
 fn cluster_with_leader() -> (Cluster, u16) {
-    let options = Options {
-        alpha: 2,
-        ..Options::default()
-    };
+    let options = Options { alpha: 2, ..Options::default() };
     let mut cluster = Cluster::new(3, options);
     cluster.run(SECOND);
     let leader = cluster.leaders()[0];
@@ -52,11 +49,7 @@ fn a_change_of_members_that_never_got_a_slot_is_rejected() {
             changes: vec![MemberChange::AddLearner(member(4))],
         };
         submit(&mut cluster, leader, change, should_cancel);
-        assert_eq!(
-            rejections(&cluster, leader),
-            [],
-            "it waits for the slot before"
-        );
+        assert_eq!(rejections(&cluster, leader), [], "it waits for the slot before");
         cluster.run(SECOND);
         assert_eq!(rejections(&cluster, leader), expected_rejections);
     }

@@ -37,11 +37,7 @@ fn a_cluster_elects_one_leader_and_keeps_it() {
         let initial_round = highest_round(&cluster, node_count);
         cluster.run(10 * SECOND);
         assert_eq!(cluster.leaders(), [leader]);
-        assert_eq!(
-            highest_round(&cluster, node_count),
-            initial_round,
-            "no node campaigned"
-        );
+        assert_eq!(highest_round(&cluster, node_count), initial_round, "no node campaigned");
     }
 }
 
@@ -58,10 +54,8 @@ fn a_dead_leader_is_succeeded_within_half_a_second() {
     cluster.run(SECOND / 10);
     for node in other_nodes(5, leader) {
         let committed_entries = cluster.committed(node);
-        let commands: Vec<_> = committed_entries
-            .iter()
-            .filter_map(|(_, command)| command.as_deref())
-            .collect();
+        let commands: Vec<_> =
+            committed_entries.iter().filter_map(|(_, command)| command.as_deref()).collect();
         assert_eq!(commands, ["x", "y"]);
     }
 }
@@ -83,20 +77,12 @@ fn the_only_node_that_reaches_a_quorum_takes_over() {
     cluster.run(SECOND / 10);
     for node in 1..=5 {
         let committed_entries = cluster.committed(node);
-        assert_eq!(
-            committed_entries.last().and_then(|(_, c)| c.as_deref()),
-            Some("x"),
-            "{node}"
-        );
+        assert_eq!(committed_entries.last().and_then(|(_, c)| c.as_deref()), Some("x"), "{node}");
     }
     let initial_round = highest_round(&cluster, 5);
     cluster.run(10 * SECOND);
     assert_eq!(cluster.leaders(), [hub]);
-    assert_eq!(
-        highest_round(&cluster, 5),
-        initial_round,
-        "leadership does not move again"
-    );
+    assert_eq!(highest_round(&cluster, 5), initial_round, "leadership does not move again");
 }
 
 /// The leader is lost, and the only node that still reaches a quorum lacks the chosen entries.
@@ -122,18 +108,12 @@ fn a_node_that_lags_behind_may_take_over() {
     }
     cluster.cut(leader, lagging_node);
     cluster.run(SECOND);
-    assert!(
-        cluster.leaders().contains(&lagging_node),
-        "{:?}",
-        cluster.leaders()
-    );
+    assert!(cluster.leaders().contains(&lagging_node), "{:?}", cluster.leaders());
     cluster.propose(lagging_node, "last");
     cluster.run(SECOND / 10);
     let committed_entries = cluster.committed(lagging_node);
-    let commands: Vec<_> = committed_entries
-        .iter()
-        .filter_map(|(_, command)| command.as_deref())
-        .collect();
+    let commands: Vec<_> =
+        committed_entries.iter().filter_map(|(_, command)| command.as_deref()).collect();
     assert_eq!(commands, ["x", "y", "z", "last"]);
 }
 
@@ -153,11 +133,7 @@ fn a_chain_keeps_its_leader() {
     assert_eq!(cluster.leaders(), [leader]);
     assert!(highest_round(&cluster, 3) <= initial_round + 1);
     for node in [leader, middle_node, end_node] {
-        assert_eq!(
-            cluster.committed(node).last(),
-            Some(&(1, Some("x".into()))),
-            "{node}"
-        );
+        assert_eq!(cluster.committed(node).last(), Some(&(1, Some("x".into()))), "{node}");
     }
 }
 
@@ -177,11 +153,7 @@ fn a_leader_that_reaches_no_quorum_steps_down_and_reports_it() {
 /// ones.
 #[test]
 fn an_acceptor_that_fell_behind_the_trimmed_prefix_takes_part_again() {
-    let options = Options {
-        inflight_accepts_max: 1,
-        keep_bytes: 0,
-        ..Options::default()
-    };
+    let options = Options { inflight_accepts_max: 1, keep_bytes: 0, ..Options::default() };
     let mut cluster = Cluster::new(3, options);
     cluster.run(SECOND);
     let leader = cluster.leaders()[0];
@@ -229,14 +201,9 @@ fn a_leader_reports_which_peers_are_responsive() {
     let mut is_active_after = |change_network: &dyn Fn(&mut Cluster)| {
         change_network(&mut cluster);
         cluster.run(SECOND);
-        cluster
-            .peer_view(leader, follower)
-            .and_then(|peer| peer.active)
+        cluster.peer_view(leader, follower).and_then(|peer| peer.active)
     };
     assert_eq!(is_active_after(&|_| {}), Some(true));
-    assert_eq!(
-        is_active_after(&|cluster| cluster.cut(leader, follower)),
-        Some(false)
-    );
+    assert_eq!(is_active_after(&|cluster| cluster.cut(leader, follower)), Some(false));
     assert_eq!(is_active_after(&|cluster| cluster.heal()), Some(true));
 }

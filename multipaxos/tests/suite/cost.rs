@@ -10,15 +10,9 @@ use std::time::Duration;
 
 /// Node 1 has just begun to campaign, and no other node will.
 fn cluster_with_candidate(node_count: u16) -> Cluster {
-    let options = Options {
-        elections: false,
-        ..Options::default()
-    };
+    let options = Options { elections: false, ..Options::default() };
     let mut cluster = Cluster::new(node_count, options);
-    let transfer_request = Request::TransferLeadership {
-        token: Token(1),
-        to: Some(NodeId(1)),
-    };
+    let transfer_request = Request::TransferLeadership { token: Token(1), to: Some(NodeId(1)) };
     cluster.ask(1, transfer_request);
     cluster
 }
@@ -107,9 +101,8 @@ fn copies_sent_over_slow_links(millis_per_command: u64) -> f64 {
     for _ in 0..240 {
         if (1..=3).all(|node| cluster.status(node).told == last_slot) {
             let sent_messages = cluster.sent.iter();
-            let sent_bytes: usize = sent_messages
-                .map(|(_, _, message)| payload_bytes(message))
-                .sum();
+            let sent_bytes: usize =
+                sent_messages.map(|(_, _, message)| payload_bytes(message)).sum();
             return sent_bytes as f64 / (2 * 24 * COMMAND_BYTES) as f64;
         }
         cluster.run(Duration::from_millis(millis_per_command));
@@ -154,28 +147,16 @@ fn batches_cross_saturated_links_about_once() {
         for _ in 0..BATCH_COUNT {
             let mut commands = Commands::default();
             (0..COMMANDS_PER_BATCH).for_each(|_| commands.push(&[7; COMMAND_BYTES]));
-            cluster.ask(
-                leader,
-                Request::Propose {
-                    token: None,
-                    commands,
-                },
-            );
+            cluster.ask(leader, Request::Propose { token: None, commands });
             cluster.run(Duration::from_secs(1));
         }
         cluster.run(Duration::from_secs(30));
         let last_slot = cluster.status(leader).last;
         assert!((1..=3).all(|node| cluster.status(node).told == last_slot));
-        let sent_bytes: usize = cluster
-            .sent
-            .iter()
-            .map(|(_, _, message)| payload_bytes(message))
-            .sum();
+        let sent_bytes: usize =
+            cluster.sent.iter().map(|(_, _, message)| payload_bytes(message)).sum();
         let copies_per_command =
             sent_bytes as f64 / (2 * BATCH_COUNT * COMMANDS_PER_BATCH * COMMAND_BYTES) as f64;
-        assert!(
-            copies_per_command < 1.1,
-            "{nanos_per_byte:?}: {copies_per_command} copies"
-        );
+        assert!(copies_per_command < 1.1, "{nanos_per_byte:?}: {copies_per_command} copies");
     }
 }

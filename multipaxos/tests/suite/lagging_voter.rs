@@ -14,11 +14,7 @@ const MILLISECOND: Duration = Duration::from_millis(1);
 /// Node 1 leads. The nodes in `lagging_nodes` missed two hundred commands, and take seconds to catch up
 /// over slow links.
 fn cluster_with_lagging_nodes(node_count: u16, lagging_nodes: &[u16]) -> Cluster {
-    let options = Options {
-        alpha: 8,
-        append_bytes_max: 10_000,
-        ..Options::default()
-    };
+    let options = Options { alpha: 8, append_bytes_max: 10_000, ..Options::default() };
     let mut cluster = Cluster::new(node_count, options);
     cluster.run(500 * MILLISECOND);
     if cluster.leaders() != [1] {
@@ -27,10 +23,7 @@ fn cluster_with_lagging_nodes(node_count: u16, lagging_nodes: &[u16]) -> Cluster
         cluster.run(200 * MILLISECOND);
     }
     assert_eq!(cluster.leaders(), [1]);
-    let disks: Vec<_> = lagging_nodes
-        .iter()
-        .map(|node| cluster.stop(*node))
-        .collect();
+    let disks: Vec<_> = lagging_nodes.iter().map(|node| cluster.stop(*node)).collect();
     let command = "x".repeat(5_000);
     for _ in 0..200 {
         cluster.propose(1, &command);
@@ -43,10 +36,7 @@ fn cluster_with_lagging_nodes(node_count: u16, lagging_nodes: &[u16]) -> Cluster
     cluster.run(200 * MILLISECOND);
     for node in lagging_nodes {
         let (node_chosen, leader_chosen) = (cluster.status(*node).chosen, cluster.status(1).chosen);
-        assert!(
-            node_chosen.0 + 100 < leader_chosen.0,
-            "{node} has caught up: {node_chosen}"
-        );
+        assert!(node_chosen.0 + 100 < leader_chosen.0, "{node} has caught up: {node_chosen}");
     }
     cluster
 }
@@ -136,9 +126,7 @@ fn a_small_gap_is_not_filled_with_a_snapshot() {
     cluster.ask(1, Request::SnapshotTaken(Box::new(manifest)));
     assert!(cluster.status(1).base < snapshot_index);
     cluster.run(20_000 * MILLISECOND);
-    let sent_snapshot = cluster
-        .events(1)
-        .any(|event| matches!(event, Event::SendSnapshot { .. }));
+    let sent_snapshot = cluster.events(1).any(|event| matches!(event, Event::SendSnapshot { .. }));
     assert!(!sent_snapshot);
     assert_eq!(cluster.status(3).chosen, snapshot_index);
 }
@@ -149,9 +137,5 @@ fn a_lagging_peer_is_not_reported_as_caught_up() {
     let matched_index = |node| cluster.peer_view(1, node).expect("a peer").matched;
     let leader_chosen = cluster.status(1).chosen;
     assert_eq!(matched_index(2), leader_chosen);
-    assert!(
-        matched_index(3).0 + 100 < leader_chosen.0,
-        "{}",
-        matched_index(3)
-    );
+    assert!(matched_index(3).0 + 100 < leader_chosen.0, "{}", matched_index(3));
 }

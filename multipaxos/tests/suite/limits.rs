@@ -7,14 +7,8 @@ use multipaxos::{Config, Message, Options};
 #[test]
 fn zero_limits_on_accepts_in_flight_are_rejected() {
     let zero_limits = [
-        Options {
-            inflight_accepts_max: 0,
-            ..Options::default()
-        },
-        Options {
-            inflight_bytes_max: 0,
-            ..Options::default()
-        },
+        Options { inflight_accepts_max: 0, ..Options::default() },
+        Options { inflight_bytes_max: 0, ..Options::default() },
     ];
     for (options, name) in zero_limits.into_iter().zip(["accepts", "bytes"]) {
         let members = Members::new([1, 2, 3].map(NodeId)).expect("three nodes");

@@ -18,8 +18,7 @@ struct RecentCommands {
 
 impl StateMachine for RecentCommands {
     fn apply(&mut self, _: Index, command: &[u8]) -> Bytes {
-        self.text
-            .extend(command.iter().map(|byte| char::from(*byte)));
+        self.text.extend(command.iter().map(|byte| char::from(*byte)));
         let excess_len = self.text.len().saturating_sub(40);
         self.text.drain(..excess_len);
         self.text.clone().into()
@@ -49,25 +48,17 @@ fn random_command(rng: &mut Chance) -> Vec<u8> {
 #[test]
 fn a_correct_state_machine_passes_forty_seeds() {
     let totals = run_machine::<MultiPaxos, RecentCommands>(0..40, random_command);
-    println!(
-        "{} events, {:?}, {:?}",
-        totals.events, totals.snapshots, totals.checks
-    );
+    println!("{} events, {:?}, {:?}", totals.events, totals.snapshots, totals.checks);
     assert!(totals.snapshots.0 > 20, "{:?}", totals.snapshots);
     assert!(totals.checks["replicas have the same state"] > 1_000);
 }
 
 #[test]
 fn a_snapshot_that_drops_a_letter_is_found_within_five_seeds() {
-    let truncating_machine = |_| RecentCommands {
-        truncates_snapshots: true,
-        ..RecentCommands::default()
-    };
+    let truncating_machine =
+        |_| RecentCommands { truncates_snapshots: true, ..RecentCommands::default() };
     let test = MachineTest::new(truncating_machine, random_command);
     let violation = (0..5).find_map(|seed| test.run::<MultiPaxos>(seed).violation);
     let violation = violation.expect("it survives 5 seeds");
-    assert_eq!(
-        violation.property, "snapshots restore the state",
-        "{violation}"
-    );
+    assert_eq!(violation.property, "snapshots restore the state", "{violation}");
 }

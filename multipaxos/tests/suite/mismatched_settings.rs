@@ -9,11 +9,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// One acceptance decides, so the next leader needs promises from all three nodes.
 fn phase2_quorum_of_one() -> Options {
-    Options {
-        phase1: Some(3),
-        phase2: Some(1),
-        ..Options::default()
-    }
+    Options { phase1: Some(3), phase2: Some(1), ..Options::default() }
 }
 
 /// Asserts that both nodes delivered the same entries.
@@ -40,9 +36,7 @@ fn a_node_with_other_quorum_sizes_does_not_lead() {
     cluster.propose(leader, "acknowledged");
     let committed_entries = cluster.committed(leader);
     assert_eq!(
-        committed_entries
-            .last()
-            .map(|(_, command)| command.as_deref()),
+        committed_entries.last().map(|(_, command)| command.as_deref()),
         Some(Some("acknowledged"))
     );
 
@@ -74,10 +68,7 @@ fn a_node_with_another_alpha_follows_no_leader() {
     let leader = cluster.leaders()[0];
     let mismatched_node = if leader == 1 { 2 } else { 1 };
     let records = cluster.stop(mismatched_node);
-    let options = Options {
-        alpha: 64,
-        ..Options::default()
-    };
+    let options = Options { alpha: 64, ..Options::default() };
     cluster.start_with(mismatched_node, records, &options);
     cluster.run(SECOND);
     cluster.propose(leader, "x");
@@ -89,15 +80,8 @@ fn a_node_with_another_alpha_follows_no_leader() {
         let warning = cluster.warning(node).unwrap_or_default();
         warning.contains("`alpha`") && warning.contains(&format!("node {peer}"))
     };
-    assert!(
-        warns_about(leader, mismatched_node),
-        "{:?}",
-        cluster.warning(leader)
-    );
-    assert!(warns_about(
-        mismatched_node,
-        1 + u16::from(mismatched_node == 1)
-    ));
+    assert!(warns_about(leader, mismatched_node), "{:?}", cluster.warning(leader));
+    assert!(warns_about(mismatched_node, 1 + u16::from(mismatched_node == 1)));
 
     let records = cluster.stop(mismatched_node);
     cluster.start(mismatched_node, records);
@@ -111,11 +95,7 @@ fn explicit_majority_sizes_match_the_default() {
     let mut cluster = Cluster::new(3, Options::default());
     cluster.run(SECOND);
     let records = cluster.stop(1);
-    let options = Options {
-        phase1: Some(2),
-        phase2: Some(2),
-        ..Options::default()
-    };
+    let options = Options { phase1: Some(2), phase2: Some(2), ..Options::default() };
     cluster.start_with(1, records, &options);
     cluster.run(SECOND);
     assert!(cluster.status(1).connected);
@@ -132,11 +112,9 @@ fn a_node_of_the_first_release_takes_part() {
     let mut cluster = Cluster::new(3, phase2_quorum_of_one());
     let sent_count_before = cluster.sent.len();
     cluster.receive(2, 1, Message::Heartbeat { round: 7 });
-    let has_responded = cluster.sent[sent_count_before..]
-        .iter()
-        .any(|(from, to, message)| {
-            (*from, *to) == (1, 2) && matches!(message, Message::Alive { round: 7, .. })
-        });
+    let has_responded = cluster.sent[sent_count_before..].iter().any(|(from, to, message)| {
+        (*from, *to) == (1, 2) && matches!(message, Message::Alive { round: 7, .. })
+    });
     assert!(has_responded);
 
     let mut cluster = Cluster::new(2, Options::default());

@@ -8,24 +8,15 @@ use consensus_core::{DiskId, Members, NodeId, Token, admission::OwnDisk};
 use multipaxos::{MultiPaxos, Options, Record};
 
 fn campaign_request(node: u16) -> Request {
-    Request::TransferLeadership {
-        token: Token(0),
-        to: Some(NodeId(node)),
-    }
+    Request::TransferLeadership { token: Token(0), to: Some(NodeId(node)) }
 }
 
 fn propose_request(command: &[u8]) -> Request {
-    Request::Propose {
-        token: None,
-        commands: Commands::one(command),
-    }
+    Request::Propose { token: None, commands: Commands::one(command) }
 }
 
 fn without_elections() -> Options {
-    Options {
-        elections: false,
-        ..Options::default()
-    }
+    Options { elections: false, ..Options::default() }
 }
 
 fn has_committed(state: &State<MultiPaxos>, command: &[u8]) -> bool {
@@ -71,14 +62,8 @@ fn explore(options: &Options, bounds: Bounds, requests: &[Vec<Request>]) -> Expl
 }
 
 /// Bounds the messages in flight, so that the state space is finite.
-const NARROW_BOUNDS: Bounds = Bounds {
-    crashes: 0,
-    alarms: 0,
-    reclaims: 0,
-    messages: 2,
-    repeats: 0,
-    transitions: 3_000_000,
-};
+const NARROW_BOUNDS: Bounds =
+    Bounds { crashes: 0, alarms: 0, reclaims: 0, messages: 2, repeats: 0, transitions: 3_000_000 };
 
 #[test]
 fn two_leaders_agree() {
@@ -90,10 +75,7 @@ fn two_leaders_agree() {
 /// ones. Nodes 1 and 2 are asked to lead.
 fn explore_with_two_blank_disks(make_disk: fn(DiskId) -> OwnDisk) -> Exploration {
     let members = Members::new([1, 2, 3].map(NodeId)).expect("three nodes are a cluster");
-    let bounds = Bounds {
-        crashes: 1,
-        ..NARROW_BOUNDS
-    };
+    let bounds = Bounds { crashes: 1, ..NARROW_BOUNDS };
     let world = World::<MultiPaxos>::new(&without_elections(), &members, bounds);
     let mut world = world.expect("the options fit");
     for (node, requests) in members.iter().zip(competing_requests()) {
@@ -115,40 +97,22 @@ fn explore_with_two_blank_disks(make_disk: fn(DiskId) -> OwnDisk) -> Exploration
 #[test]
 fn blank_disks_complete_no_quorum() {
     explore_with_two_blank_disks(OwnDisk::replacement).assert_complete("two blank disks", 20, &[]);
-    assert!(
-        explore_with_two_blank_disks(OwnDisk::initial)
-            .counterexample
-            .is_some()
-    );
+    assert!(explore_with_two_blank_disks(OwnDisk::initial).counterexample.is_some());
 }
 
 #[test]
 fn two_leaders_agree_through_a_crash() {
-    let bounds = Bounds {
-        crashes: 1,
-        ..NARROW_BOUNDS
-    };
+    let bounds = Bounds { crashes: 1, ..NARROW_BOUNDS };
     let report = explore(&without_elections(), bounds, &competing_requests());
     report.assert_complete("two leaders, one crash", 150_000, &[]);
 }
 
 #[test]
 fn two_leaders_agree_although_a_log_is_rewritten_before_a_crash() {
-    let bounds = Bounds {
-        crashes: 1,
-        reclaims: 1,
-        ..NARROW_BOUNDS
-    };
-    let requests = [
-        vec![campaign_request(1), propose_request(b"x")],
-        vec![campaign_request(2)],
-    ];
+    let bounds = Bounds { crashes: 1, reclaims: 1, ..NARROW_BOUNDS };
+    let requests = [vec![campaign_request(1), propose_request(b"x")], vec![campaign_request(2)]];
     let report = explore(&without_elections(), bounds, &requests);
-    report.assert_complete(
-        "two leaders, one crash, one log rewritten",
-        300_000,
-        &["y is chosen"],
-    );
+    report.assert_complete("two leaders, one crash, one log rewritten", 300_000, &["y is chosen"]);
 }
 
 /// Each planted bug violates one rule of the paper, and the checker must find it. Run by
@@ -165,10 +129,7 @@ mod planted {
         bounds: Bounds,
         requests: &[Vec<Request>],
     ) {
-        let options = Options {
-            fault: Some(fault),
-            ..options
-        };
+        let options = Options { fault: Some(fault), ..options };
         let report = explore(&options, bounds, requests);
         eprintln!("{fault:?}: {report}");
         assert!(report.counterexample.is_some(), "{fault:?}: {report}");
@@ -188,24 +149,13 @@ mod planted {
     /// 1 leads again, and node 2 never hears of that.
     #[test]
     fn an_acceptance_counted_after_a_pre_emption_is_found() {
-        let options = Options {
-            phase1: Some(1),
-            phase2: Some(3),
-            ..without_elections()
-        };
+        let options = Options { phase1: Some(1), phase2: Some(3), ..without_elections() };
         let requests = [
-            vec![
-                campaign_request(1),
-                propose_request(b"x"),
-                campaign_request(1),
-            ],
+            vec![campaign_request(1), propose_request(b"x"), campaign_request(1)],
             vec![],
             vec![campaign_request(3)],
         ];
-        let bounds = Bounds {
-            messages: 3,
-            ..NARROW_BOUNDS
-        };
+        let bounds = Bounds { messages: 3, ..NARROW_BOUNDS };
         assert_bug_found(PlantedBug::LateAcceptances, options, bounds, &requests);
     }
 }

@@ -20,37 +20,22 @@ fn without_elections() -> Options {
 }
 
 fn ballot(round: u64, node: u16) -> Ballot {
-    Ballot {
-        round,
-        node: NodeId(node),
-        boot: Boot(1),
-    }
+    Ballot { round, node: NodeId(node), boot: Boot(1) }
 }
 
 /// Commands from slot `first_slot` on, first proposed under `ballot`.
 fn command_run(first_slot: u64, ballot: Ballot, commands: &[&str]) -> Run {
     let mut batch = Commands::default();
-    commands
-        .iter()
-        .for_each(|command| batch.push(command.as_bytes()));
-    batch.place(Place {
-        first: Index(first_slot),
-        epoch: ballot.into(),
-        ..Place::default()
-    })
+    commands.iter().for_each(|command| batch.push(command.as_bytes()));
+    batch.place(Place { first: Index(first_slot), epoch: ballot.into(), ..Place::default() })
 }
 
 fn campaign_request(node: u16) -> Request {
-    Request::TransferLeadership {
-        token: Token(0),
-        to: Some(NodeId(node)),
-    }
+    Request::TransferLeadership { token: Token(0), to: Some(NodeId(node)) }
 }
 
 fn promise(ballot: Ballot, after_slot: u64, accepted_runs: Vec<(Ballot, Run)>) -> Message {
-    let last_slot = accepted_runs
-        .last()
-        .map_or(Index(after_slot), |(_, run)| run.last());
+    let last_slot = accepted_runs.last().map_or(Index(after_slot), |(_, run)| run.last());
     let page = Page {
         after: Index(after_slot),
         through: last_slot,
@@ -58,18 +43,11 @@ fn promise(ballot: Ballot, after_slot: u64, accepted_runs: Vec<(Ballot, Run)>) -
         chosen: Index::ZERO,
         accepted: accepted_runs,
     };
-    Message::Promise {
-        ballot,
-        page: Box::new(page),
-    }
+    Message::Promise { ballot, page: Box::new(page) }
 }
 
 fn accept(ballot: Ballot, run: Run, chosen_index: u64) -> Message {
-    Message::Accept {
-        ballot,
-        run,
-        chosen: Index(chosen_index),
-    }
+    Message::Accept { ballot, run, chosen: Index(chosen_index) }
 }
 
 /// Slots that `from` has proposed to `to` under `ballot`: kind and command.
@@ -131,16 +109,8 @@ fn a_stable_leader_prepares_once() {
 fn a_hole_is_filled_with_a_no_op() {
     let mut cluster = Cluster::new(3, without_elections());
     let old_ballot = ballot(1, 1);
-    cluster.receive(
-        1,
-        2,
-        accept(old_ballot, command_run(1, old_ballot, &["x"]), 0),
-    );
-    cluster.receive(
-        1,
-        2,
-        accept(old_ballot, command_run(3, old_ballot, &["z"]), 0),
-    );
+    cluster.receive(1, 2, accept(old_ballot, command_run(1, old_ballot, &["x"]), 0));
+    cluster.receive(1, 2, accept(old_ballot, command_run(3, old_ballot, &["z"]), 0));
     let own_ballot = start_campaign(&mut cluster);
     cluster.propose(2, "early");
     cluster.receive(3, 2, promise(own_ballot, 0, vec![]));
@@ -160,26 +130,13 @@ fn an_old_leader_drops_its_value_in_a_filled_hole() {
     let old_ballot = ballot(1, 1);
     let mut cluster = Cluster::new(3, without_elections());
     let promise_record = Record::Promised { ballot: old_ballot };
-    let accepted_record = |run| Record::Accepted {
-        ballot: old_ballot,
-        run,
-    };
+    let accepted_record = |run| Record::Accepted { ballot: old_ballot, run };
     cluster.stop(1);
-    let records = vec![
-        promise_record,
-        accepted_record(command_run(1, old_ballot, &["x", "B", "z"])),
-    ];
+    let records =
+        vec![promise_record, accepted_record(command_run(1, old_ballot, &["x", "B", "z"]))];
     cluster.start(1, records);
-    cluster.receive(
-        1,
-        2,
-        accept(old_ballot, command_run(1, old_ballot, &["x"]), 0),
-    );
-    cluster.receive(
-        1,
-        2,
-        accept(old_ballot, command_run(3, old_ballot, &["z"]), 0),
-    );
+    cluster.receive(1, 2, accept(old_ballot, command_run(1, old_ballot, &["x"]), 0));
+    cluster.receive(1, 2, accept(old_ballot, command_run(3, old_ballot, &["z"]), 0));
     let own_ballot = start_campaign(&mut cluster);
     cluster.cut(1, 2);
     cluster.receive(3, 2, promise(own_ballot, 0, vec![]));
@@ -206,10 +163,7 @@ fn a_promise_counts_only_when_all_its_pages_have_come() {
             through: Index(last_slot),
             last: is_last,
             chosen: Index::ZERO,
-            accepted: vec![(
-                old_ballot,
-                command_run(after_slot + 1, old_ballot, commands),
-            )],
+            accepted: vec![(old_ballot, command_run(after_slot + 1, old_ballot, commands))],
         }),
     };
     cluster.receive(3, 2, page(0, 2, false, &["a", "b"]));
@@ -220,30 +174,20 @@ fn a_promise_counts_only_when_all_its_pages_have_come() {
     cluster.receive(3, 2, page(2, 4, true, &["c", "d"]));
     assert_eq!(cluster.status(2).role, Role::Leader);
     let slots = proposed_slots(&cluster, 2, 3, own_ballot);
-    let commands: Vec<_> = slots
-        .iter()
-        .map(|(_, _, command)| command.as_str())
-        .collect();
+    let commands: Vec<_> = slots.iter().map(|(_, _, command)| command.as_str()).collect();
     assert_eq!(commands, ["a", "b", "c", "d"]);
 }
 
 /// An acceptor that cannot report everything in one message marks its promise as incomplete.
 #[test]
 fn a_long_promise_comes_in_pages() {
-    let options = Options {
-        append_bytes_max: 4,
-        ..without_elections()
-    };
+    let options = Options { append_bytes_max: 4, ..without_elections() };
     let mut cluster = Cluster::new(3, options);
     let old_ballot = ballot(1, 1);
     cluster.receive(
         1,
         3,
-        accept(
-            old_ballot,
-            command_run(1, old_ballot, &["aaa", "bbb", "ccc"]),
-            0,
-        ),
+        accept(old_ballot, command_run(1, old_ballot, &["aaa", "bbb", "ccc"]), 0),
     );
     cluster.stop(1);
     let own_ballot = start_campaign(&mut cluster);
@@ -260,11 +204,7 @@ fn a_long_promise_comes_in_pages() {
 #[test]
 fn each_slot_takes_the_value_of_its_own_highest_ballot() {
     let (ballot_1, ballot_2, ballot_3) = (ballot(1, 1), ballot(2, 3), ballot(3, 1));
-    let options = Options {
-        phase1: Some(3),
-        phase2: Some(1),
-        ..without_elections()
-    };
+    let options = Options { phase1: Some(3), phase2: Some(1), ..without_elections() };
     let mut cluster = Cluster::new(3, options);
     let own_ballot = start_campaign(&mut cluster);
     let accepted_at_node_1 = vec![
@@ -275,10 +215,7 @@ fn each_slot_takes_the_value_of_its_own_highest_ballot() {
     cluster.receive(1, 2, promise(own_ballot, 0, accepted_at_node_1));
     cluster.receive(3, 2, promise(own_ballot, 0, accepted_at_node_3));
     let slots = proposed_slots(&cluster, 2, 3, own_ballot);
-    let commands: Vec<_> = slots
-        .iter()
-        .map(|(_, _, command)| command.as_str())
-        .collect();
+    let commands: Vec<_> = slots.iter().map(|(_, _, command)| command.as_str()).collect();
     assert_eq!(commands, ["Y", "Z"]);
 }
 
@@ -299,28 +236,19 @@ fn manifest(index: u64, ballot: Ballot) -> Manifest {
 fn a_trimmed_acceptor_sends_its_snapshot() {
     let mut cluster = Cluster::new(3, without_elections());
     let old_ballot = ballot(1, 1);
-    cluster.receive(
-        1,
-        3,
-        accept(old_ballot, command_run(1, old_ballot, &["a", "b"]), 2),
-    );
+    cluster.receive(1, 3, accept(old_ballot, command_run(1, old_ballot, &["a", "b"]), 2));
     cluster.ask(3, Request::SnapshotTaken(Box::new(manifest(2, old_ballot))));
     let own_ballot = start_campaign(&mut cluster);
     cluster.stop(1);
     cluster.run(Duration::from_millis(10));
-    let trimmed_message = Message::Trimmed {
-        ballot: own_ballot,
-        through: Index(2),
-    };
+    let trimmed_message = Message::Trimmed { ballot: own_ballot, through: Index(2) };
     assert!(messages_from(&cluster, 3).contains(&&trimmed_message));
     let is_send_snapshot =
         |event: &Event| matches!(event, Event::SendSnapshot { to: NodeId(2), .. });
     assert!(cluster.events(3).any(is_send_snapshot));
     assert_eq!(cluster.status(2).role, Role::Candidate);
-    let received_request = Request::SnapshotReceived {
-        from: NodeId(3),
-        manifest: Box::new(manifest(2, old_ballot)),
-    };
+    let received_request =
+        Request::SnapshotReceived { from: NodeId(3), manifest: Box::new(manifest(2, old_ballot)) };
     cluster.ask(2, received_request);
     cluster.run(Duration::from_millis(100));
     assert_eq!(cluster.status(2).role, Role::Leader);
@@ -334,36 +262,15 @@ fn a_trimmed_acceptor_sends_its_snapshot() {
 fn a_slot_is_executed_only_if_it_was_accepted_under_the_leaders_ballot() {
     let mut cluster = Cluster::new(3, without_elections());
     let (old_ballot, new_ballot) = (ballot(1, 1), ballot(3, 3));
-    cluster.receive(
-        1,
-        2,
-        accept(old_ballot, command_run(1, old_ballot, &["old"]), 0),
-    );
-    cluster.receive(
-        3,
-        2,
-        accept(new_ballot, command_run(3, new_ballot, &["third"]), 2),
-    );
+    cluster.receive(1, 2, accept(old_ballot, command_run(1, old_ballot, &["old"]), 0));
+    cluster.receive(3, 2, accept(new_ballot, command_run(3, new_ballot, &["third"]), 2));
     assert!(cluster.committed(2).is_empty());
     let runs = vec![command_run(1, new_ballot, &["new", "second"])];
     let chosen = Index(2);
     cluster.receive(3, 2, Message::Learn { runs, chosen });
-    assert_eq!(
-        cluster.committed(2),
-        [(1, Some("new".into())), (2, Some("second".into()))]
-    );
-    cluster.receive(
-        3,
-        2,
-        Message::Decide {
-            ballot: new_ballot,
-            chosen: Index(3),
-        },
-    );
-    assert_eq!(
-        cluster.committed(2).last(),
-        Some(&(3, Some("third".into())))
-    );
+    assert_eq!(cluster.committed(2), [(1, Some("new".into())), (2, Some("second".into()))]);
+    cluster.receive(3, 2, Message::Decide { ballot: new_ballot, chosen: Index(3) });
+    assert_eq!(cluster.committed(2).last(), Some(&(3, Some("third".into()))));
 }
 
 /// MP-15: a replica that has missed accepts asks for exactly the gap.
@@ -372,36 +279,14 @@ fn a_replica_fetches_exactly_its_missing_entries() {
     let mut cluster = Cluster::new(3, without_elections());
     let leader_ballot = ballot(1, 1);
     cluster.stop(1);
-    cluster.receive(
-        1,
-        2,
-        accept(leader_ballot, command_run(1, leader_ballot, &["a"]), 0),
-    );
-    cluster.receive(
-        1,
-        2,
-        accept(leader_ballot, command_run(5, leader_ballot, &["e", "f"]), 6),
-    );
+    cluster.receive(1, 2, accept(leader_ballot, command_run(1, leader_ballot, &["a"]), 0));
+    cluster.receive(1, 2, accept(leader_ballot, command_run(5, leader_ballot, &["e", "f"]), 6));
     assert_eq!(cluster.committed(2).len(), 1);
     cluster.run(Duration::from_millis(70));
-    let gap_fetch = Message::Fetch {
-        after: Index(1),
-        through: Index(4),
-    };
-    assert!(
-        messages_from(&cluster, 2).contains(&&gap_fetch),
-        "{:?}",
-        messages_from(&cluster, 2)
-    );
+    let gap_fetch = Message::Fetch { after: Index(1), through: Index(4) };
+    assert!(messages_from(&cluster, 2).contains(&&gap_fetch), "{:?}", messages_from(&cluster, 2));
     let runs = vec![command_run(2, leader_ballot, &["b", "c", "d"])];
-    cluster.receive(
-        1,
-        2,
-        Message::Learn {
-            runs,
-            chosen: Index(6),
-        },
-    );
+    cluster.receive(1, 2, Message::Learn { runs, chosen: Index(6) });
     assert_eq!(cluster.committed(2).len(), 6);
 }
 
@@ -426,18 +311,12 @@ fn a_preempted_leader_serves_no_read() {
     assert!(!cluster.events(1).any(is_read_ready));
     let is_rejection = |event: &Event| {
         *event
-            == Event::Rejected {
-                token: Some(Token(7)),
-                reason: Reason::NotLeader { hint: None },
-            }
+            == Event::Rejected { token: Some(Token(7)), reason: Reason::NotLeader { hint: None } }
     };
     assert!(cluster.events(1).any(is_rejection));
     cluster.ask(2, Request::Read { token: Token(8) });
     cluster.run(Duration::from_millis(10));
-    let read_ready = Event::ReadReady {
-        token: Token(8),
-        index: Index(1),
-    };
+    let read_ready = Event::ReadReady { token: Token(8), index: Index(1) };
     assert!(cluster.events(2).any(|event| *event == read_ready));
 }
 
@@ -450,29 +329,14 @@ fn an_acceptor_never_accepts_below_its_promise() {
     cluster.receive(
         3,
         2,
-        Message::Prepare {
-            ballot: high_ballot,
-            after,
-            released: Ballot::default(),
-        },
+        Message::Prepare { ballot: high_ballot, after, released: Ballot::default() },
     );
-    cluster.receive(
-        1,
-        2,
-        accept(low_ballot, command_run(1, low_ballot, &["x"]), 1),
-    );
-    let rejection = Message::Reject {
-        ballot: low_ballot,
-        promised: high_ballot,
-    };
+    cluster.receive(1, 2, accept(low_ballot, command_run(1, low_ballot, &["x"]), 1));
+    let rejection = Message::Reject { ballot: low_ballot, promised: high_ballot };
     assert!(messages_from(&cluster, 2).contains(&&rejection));
     assert!(cluster.committed(2).is_empty());
     // The acceptor also rejects a proposal under a ballot that does not belong to the sender.
-    cluster.receive(
-        1,
-        2,
-        accept(high_ballot, command_run(1, high_ballot, &["x"]), 1),
-    );
+    cluster.receive(1, 2, accept(high_ballot, command_run(1, high_ballot, &["x"]), 1));
     assert!(cluster.committed(2).is_empty());
 }
 
@@ -493,14 +357,8 @@ mod planted {
                 PlantedBug::OnePromiseForAll,
                 super::each_slot_takes_the_value_of_its_own_highest_ballot,
             ),
-            (
-                PlantedBug::HoleFilledWithCommand,
-                super::a_hole_is_filled_with_a_no_op,
-            ),
-            (
-                PlantedBug::TrimmedSaysNothing,
-                super::a_trimmed_acceptor_sends_its_snapshot,
-            ),
+            (PlantedBug::HoleFilledWithCommand, super::a_hole_is_filled_with_a_no_op),
+            (PlantedBug::TrimmedSaysNothing, super::a_trimmed_acceptor_sends_its_snapshot),
             (
                 PlantedBug::ChosenUnverified,
                 super::a_slot_is_executed_only_if_it_was_accepted_under_the_leaders_ballot,
@@ -508,10 +366,7 @@ mod planted {
         ];
         for (fault, claim_test) in claims {
             FAULT.set(Some(fault));
-            assert!(
-                catch_unwind(claim_test).is_err(),
-                "{fault:?} goes unnoticed"
-            );
+            assert!(catch_unwind(claim_test).is_err(), "{fault:?} goes unnoticed");
         }
         FAULT.set(None);
     }

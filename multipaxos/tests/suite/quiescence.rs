@@ -13,15 +13,11 @@ use multipaxos::{MultiPaxos, Options, Role};
 /// Whether the remaining nodes follow one of them, which knows its whole log as chosen.
 fn survivors_have_leader(state: &State<MultiPaxos>, lost_node: Option<NodeId>) -> bool {
     let survivors = state.nodes().filter(|(id, _)| Some(*id) != lost_node);
-    let survivors: Vec<_> = survivors
-        .map(|(id, replica)| (id, replica.protocol().status()))
-        .collect();
+    let survivors: Vec<_> =
+        survivors.map(|(id, replica)| (id, replica.protocol().status())).collect();
     survivors.iter().any(|(leader, status)| {
         let is_leader = status.role == Role::Leader && status.chosen == status.last;
-        is_leader
-            && survivors
-                .iter()
-                .all(|(_, peer_status)| peer_status.leader == Some(*leader))
+        is_leader && survivors.iter().all(|(_, peer_status)| peer_status.leader == Some(*leader))
     })
 }
 
@@ -33,15 +29,8 @@ fn all_are_quiescent(state: &State<MultiPaxos>) -> bool {
 /// reports of an unreachable node.
 fn explore(precondition: fn(&State<MultiPaxos>) -> bool, reports_max: u8) -> Exploration {
     let members = Members::new([1, 2, 3].map(NodeId)).expect("distinct nodes");
-    let bounds = Bounds {
-        alarms: 1,
-        messages: 3,
-        ..Bounds::default()
-    };
-    let propose_request = Request::Propose {
-        token: None,
-        commands: Commands::one(b"x"),
-    };
+    let bounds = Bounds { alarms: 1, messages: 3, ..Bounds::default() };
+    let propose_request = Request::Propose { token: None, commands: Commands::one(b"x") };
     Model::<MultiPaxos>::new(&Options::default(), &members, bounds)
         .expect("the options fit")
         .ask(NodeId(1), propose_request)
@@ -85,11 +74,8 @@ fn groups_that_fail_together_with_their_machines_keep_every_guarantee() {
 /// The leader would write nothing, and so lead forever while it rejects every call.
 #[test]
 fn a_quiescent_leader_whose_disk_is_full_hands_over() {
-    let settings = Settings {
-        faults: vec![FaultKind::Enospc],
-        operations: 8,
-        ..Settings::default()
-    };
+    let settings =
+        Settings { faults: vec![FaultKind::Enospc], operations: 8, ..Settings::default() };
     for seed in 0..60 {
         let outcome =
             simulate::<MultiPaxos>(seed, RunOptions::new(&settings).with_groups(4)).outcome;

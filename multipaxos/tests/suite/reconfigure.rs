@@ -12,10 +12,7 @@ use std::time::Duration;
 const SECOND: Duration = Duration::from_secs(1);
 
 fn small_alpha_options() -> Options {
-    Options {
-        alpha: 8,
-        ..Options::default()
-    }
+    Options { alpha: 8, ..Options::default() }
 }
 
 /// Nodes 1 to `node_count` with a leader.
@@ -27,10 +24,7 @@ fn cluster_with_leader(node_count: u16, options: Options) -> (Cluster, u16) {
 }
 
 fn change_request(changes: Vec<MemberChange>) -> Request {
-    Request::ChangeMembers {
-        token: Token(7),
-        changes,
-    }
+    Request::ChangeMembers { token: Token(7), changes }
 }
 
 fn voters(cluster: &Cluster, node: u16) -> Vec<u16> {
@@ -49,16 +43,12 @@ fn rejections(cluster: &Cluster, node: u16) -> Vec<Reason> {
 
 fn committed_commands(cluster: &Cluster, node: u16) -> Vec<String> {
     let committed_entries = cluster.committed(node).into_iter();
-    committed_entries
-        .filter_map(|(_, command)| command)
-        .collect()
+    committed_entries.filter_map(|(_, command)| command).collect()
 }
 
 /// Some node other than `node`.
 fn other_node(node_count: u16, node: u16) -> u16 {
-    (1..=node_count)
-        .find(|other| *other != node)
-        .expect("more than one")
+    (1..=node_count).find(|other| *other != node).expect("more than one")
 }
 
 /// A new node joins as a learner, catches up, is promoted, and then counts toward quorums: the
@@ -71,18 +61,12 @@ fn a_new_node_learns_then_votes() {
     }
     cluster.run(SECOND / 10);
     cluster.start(4, Vec::new());
-    cluster.ask(
-        leader,
-        change_request(vec![MemberChange::AddLearner(member(4))]),
-    );
+    cluster.ask(leader, change_request(vec![MemberChange::AddLearner(member(4))]));
     cluster.run(SECOND / 2);
     assert_eq!(committed_commands(&cluster, 4), ["a", "b", "c"]);
     assert_eq!(voters(&cluster, leader), [1, 2, 3]);
 
-    cluster.ask(
-        leader,
-        change_request(vec![MemberChange::Promote(NodeId(4))]),
-    );
+    cluster.ask(leader, change_request(vec![MemberChange::Promote(NodeId(4))]));
     cluster.run(SECOND / 5);
     assert_eq!(rejections(&cluster, leader), []);
     for node in 1..=4 {
@@ -91,20 +75,12 @@ fn a_new_node_learns_then_votes() {
     cluster.stop(other_node(3, leader));
     cluster.propose(leader, "d");
     cluster.run(SECOND / 5);
-    assert_eq!(
-        committed_commands(&cluster, 4),
-        ["a", "b", "c", "d"],
-        "three of four"
-    );
+    assert_eq!(committed_commands(&cluster, 4), ["a", "b", "c", "d"], "three of four");
     cluster.stop(4);
     let chosen_before = cluster.status(leader).chosen;
     cluster.propose(leader, "e");
     cluster.run(SECOND / 50);
-    assert_eq!(
-        cluster.status(leader).chosen,
-        chosen_before,
-        "two of four are none"
-    );
+    assert_eq!(cluster.status(leader).chosen, chosen_before, "two of four are none");
 }
 
 /// Responds for `node` to the leader's newest heartbeat, with the chosen index `chosen_index`.
@@ -128,25 +104,15 @@ fn a_learner_that_holds_nothing_may_not_vote() {
     let (mut cluster, leader) = cluster_with_leader(3, Options::default());
     cluster.propose(leader, "x");
     cluster.run(SECOND / 10);
-    cluster.ask(
-        leader,
-        change_request(vec![MemberChange::AddLearner(member(4))]),
-    );
+    cluster.ask(leader, change_request(vec![MemberChange::AddLearner(member(4))]));
     cluster.run(SECOND);
     let promote_request = || change_request(vec![MemberChange::Promote(NodeId(4))]);
     let too_far_behind = Reason::TooFarBehind { node: NodeId(4) };
     cluster.ask(leader, promote_request());
-    assert_eq!(
-        rejections(&cluster, leader),
-        std::slice::from_ref(&too_far_behind),
-        "it never ran"
-    );
+    assert_eq!(rejections(&cluster, leader), std::slice::from_ref(&too_far_behind), "it never ran");
     respond_to_heartbeat(&mut cluster, 4, leader, Index::ZERO);
     cluster.ask(leader, promote_request());
-    assert_eq!(
-        rejections(&cluster, leader),
-        [too_far_behind.clone(), too_far_behind.clone()]
-    );
+    assert_eq!(rejections(&cluster, leader), [too_far_behind.clone(), too_far_behind.clone()]);
     let chosen_index = cluster.status(leader).chosen;
     respond_to_heartbeat(&mut cluster, 4, leader, chosen_index);
     cluster.ask(leader, promote_request());
@@ -159,10 +125,7 @@ fn a_learner_that_holds_nothing_may_not_vote() {
 fn a_late_response_of_a_learner_counts_if_its_current_disk_sent_it() {
     let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
     let chosen_before = cluster.status(leader).chosen;
-    cluster.ask(
-        leader,
-        change_request(vec![MemberChange::AddLearner(member(4))]),
-    );
+    cluster.ask(leader, change_request(vec![MemberChange::AddLearner(member(4))]));
     cluster.run(SECOND);
     let delayed_response = |promised, chosen_index| Message::Alive {
         round: 1,
@@ -171,20 +134,14 @@ fn a_late_response_of_a_learner_counts_if_its_current_disk_sent_it() {
         chosen: chosen_index,
     };
     let ballot = cluster.status(leader).promised;
-    let higher_ballot = Ballot {
-        round: ballot.round + 1,
-        ..ballot
-    };
+    let higher_ballot = Ballot { round: ballot.round + 1, ..ballot };
     cluster.receive(4, leader, delayed_response(higher_ballot, chosen_before));
     cluster.run(SECOND / 5);
     assert_eq!(cluster.status(leader).promised, ballot, "of another disk");
 
     let chosen_index = cluster.status(leader).chosen;
     cluster.receive(4, leader, delayed_response(ballot, chosen_index));
-    cluster.ask(
-        leader,
-        change_request(vec![MemberChange::Promote(NodeId(4))]),
-    );
+    cluster.ask(leader, change_request(vec![MemberChange::Promote(NodeId(4))]));
     assert_eq!(rejections(&cluster, leader), []);
 }
 
@@ -201,32 +158,24 @@ fn the_progress_of_a_lost_disk_does_not_count_for_the_new_one() {
     for node in (1..=5).filter(|node| *node != lagging_node) {
         cluster.cut(lagging_node, node);
     }
-    for member_change in [
-        MemberChange::Remove(NodeId(lost_node)),
-        MemberChange::AddLearner(member(lost_node)),
-    ] {
+    for member_change in
+        [MemberChange::Remove(NodeId(lost_node)), MemberChange::AddLearner(member(lost_node))]
+    {
         cluster.ask(leader, change_request(vec![member_change]));
         cluster.run(SECOND / 2);
     }
     assert_eq!(rejections(&cluster, leader), []);
     cluster.heal();
     cluster.run(SECOND);
-    let transfer_request = Request::TransferLeadership {
-        token: Token(8),
-        to: Some(NodeId(lagging_node)),
-    };
+    let transfer_request =
+        Request::TransferLeadership { token: Token(8), to: Some(NodeId(lagging_node)) };
     cluster.ask(lagging_node, transfer_request);
     cluster.run(SECOND / 10);
     assert_eq!(cluster.leaders(), [lagging_node]);
 
     respond_to_heartbeat(&mut cluster, lost_node, lagging_node, Index::ZERO);
-    cluster.ask(
-        lagging_node,
-        change_request(vec![MemberChange::Promote(NodeId(lost_node))]),
-    );
-    let too_far_behind = Reason::TooFarBehind {
-        node: NodeId(lost_node),
-    };
+    cluster.ask(lagging_node, change_request(vec![MemberChange::Promote(NodeId(lost_node))]));
+    let too_far_behind = Reason::TooFarBehind { node: NodeId(lost_node) };
     assert_eq!(rejections(&cluster, lagging_node), [too_far_behind]);
 }
 
@@ -243,15 +192,8 @@ fn the_log_continues_and_members_carry_their_context() {
     cluster.propose(leader, "after");
     cluster.run(SECOND / 5);
     for node in 1..=3 {
-        let slots: Vec<u64> = cluster
-            .committed(node)
-            .iter()
-            .map(|entry| entry.0)
-            .collect();
-        assert!(
-            slots.windows(2).all(|pair| pair[1] == pair[0] + 1),
-            "{slots:?}"
-        );
+        let slots: Vec<u64> = cluster.committed(node).iter().map(|entry| entry.0).collect();
+        assert!(slots.windows(2).all(|pair| pair[1] == pair[0] + 1), "{slots:?}");
         // The change, no-ops until it takes effect, and the command.
         assert_eq!(cluster.status(node).chosen, Index(chosen_before.0 + 8 + 1));
         let memberships = cluster.events(node).filter_map(|event| match event {
@@ -273,29 +215,18 @@ fn a_removed_leader_hands_over_and_disrupts_no_node() {
     cluster.propose(leader, "x");
     cluster.run(SECOND / 50);
     cluster.sent.clear();
-    cluster.ask(
-        leader,
-        change_request(vec![MemberChange::Remove(NodeId(leader))]),
-    );
+    cluster.ask(leader, change_request(vec![MemberChange::Remove(NodeId(leader))]));
     cluster.run(SECOND / 20);
     assert_ne!(cluster.status(leader).role, Role::Leader);
     let is_succeed = |sent: &&(u16, u16, Message)| matches!(sent.2, Message::Succeed { .. });
-    assert_eq!(
-        cluster.sent.iter().filter(is_succeed).count(),
-        1,
-        "without a timeout"
-    );
+    assert_eq!(cluster.sent.iter().filter(is_succeed).count(), 1, "without a timeout");
     let successors = cluster.leaders();
     assert_eq!(successors.len(), 1);
     assert!(!voters(&cluster, successors[0]).contains(&leader));
     let promised_ballot = cluster.status(successors[0]).promised;
     cluster.run(10 * SECOND);
     assert_eq!(cluster.leaders(), successors);
-    assert_eq!(
-        cluster.status(successors[0]).promised,
-        promised_ballot,
-        "no node campaigned"
-    );
+    assert_eq!(cluster.status(successors[0]).promised, promised_ballot, "no node campaigned");
     cluster.propose(successors[0], "y");
     cluster.run(SECOND / 20);
     assert_eq!(committed_commands(&cluster, successors[0]), ["x", "y"]);
@@ -306,10 +237,7 @@ fn a_removed_leader_hands_over_and_disrupts_no_node() {
 #[test]
 fn a_removed_leader_leaves_although_long_batches_wait() {
     let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
-    cluster.ask(
-        leader,
-        change_request(vec![MemberChange::Remove(NodeId(leader))]),
-    );
+    cluster.ask(leader, change_request(vec![MemberChange::Remove(NodeId(leader))]));
     for _ in 0..2 {
         let mut commands = Commands::default();
         (0..5).for_each(|_| commands.push(b"x"));
@@ -326,10 +254,7 @@ fn a_removed_leader_leaves_although_long_batches_wait() {
 fn leadership_is_transferred_to_a_reachable_voter() {
     let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
     cluster.start(4, Vec::new());
-    cluster.ask(
-        leader,
-        change_request(vec![MemberChange::AddLearner(member(4))]),
-    );
+    cluster.ask(leader, change_request(vec![MemberChange::AddLearner(member(4))]));
     cluster.run(SECOND);
     let stopped_node = if leader == 3 { 2 } else { 3 };
     cluster.stop(stopped_node);
@@ -377,33 +302,19 @@ fn a_whole_group_may_be_replaced_in_one_step() {
 fn a_change_is_rejected_if_another_is_pending_or_it_is_invalid() {
     let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
     let follower = other_node(3, leader);
-    cluster.ask(
-        follower,
-        change_request(vec![MemberChange::Remove(NodeId(leader))]),
-    );
+    cluster.ask(follower, change_request(vec![MemberChange::Remove(NodeId(leader))]));
     let hint = Some(NodeId(leader));
     assert_eq!(rejections(&cluster, follower), [Reason::NotLeader { hint }]);
 
     let add_absent_node = MemberChange::AddLearner(member(9));
     cluster.ask(leader, change_request(vec![add_absent_node]));
-    cluster.ask(
-        leader,
-        change_request(vec![MemberChange::Remove(NodeId(9))]),
-    );
+    cluster.ask(leader, change_request(vec![MemberChange::Remove(NodeId(9))]));
     let pending_index = cluster.status(leader).last;
-    assert_eq!(
-        rejections(&cluster, leader),
-        [Reason::ChangePending {
-            index: pending_index
-        }]
-    );
+    assert_eq!(rejections(&cluster, leader), [Reason::ChangePending { index: pending_index }]);
     cluster.run(SECOND / 5);
     let remove_all = (1..=3).map(|node| MemberChange::Remove(NodeId(node)));
     cluster.ask(leader, change_request(remove_all.collect()));
-    cluster.ask(
-        leader,
-        change_request(vec![MemberChange::Promote(NodeId(9))]),
-    );
+    cluster.ask(leader, change_request(vec![MemberChange::Promote(NodeId(9))]));
     let node = NodeId(9);
     let expected = [Reason::Impossible, Reason::TooFarBehind { node }];
     assert_eq!(rejections(&cluster, leader)[1..], expected);
@@ -413,34 +324,19 @@ fn a_change_is_rejected_if_another_is_pending_or_it_is_invalid() {
 /// opens, and a larger batch takes several steps.
 #[test]
 fn fewer_than_alpha_slots_are_in_flight() {
-    let options = Options {
-        alpha: 4,
-        ..Options::default()
-    };
+    let options = Options { alpha: 4, ..Options::default() };
     let (mut cluster, leader) = cluster_with_leader(3, options);
     let mut batch = Commands::default();
     let all_commands: Vec<String> = (0..10).map(|number| format!("c{number}")).collect();
-    all_commands
-        .iter()
-        .for_each(|command| batch.push(command.as_bytes()));
+    all_commands.iter().for_each(|command| batch.push(command.as_bytes()));
     let token = Some(Token(1));
     let commands_sent = batch;
-    cluster.ask(
-        leader,
-        Request::Propose {
-            token,
-            commands: commands_sent,
-        },
-    );
+    cluster.ask(leader, Request::Propose { token, commands: commands_sent });
     let status = cluster.status(leader);
     assert_eq!(status.last.0 - status.chosen.0, 3);
     cluster.run(SECOND / 25);
     for node in 1..=3 {
-        assert_eq!(
-            committed_commands(&cluster, node),
-            all_commands,
-            "at {node}"
-        );
+        assert_eq!(committed_commands(&cluster, node), all_commands, "at {node}");
     }
 }
 
@@ -455,10 +351,7 @@ fn a_snapshot_carries_the_current_and_the_pending_memberships() {
     cluster.cut(third_node, lagging_node);
     cluster.propose(leader, "x");
     cluster.run(SECOND / 50);
-    cluster.ask(
-        leader,
-        change_request(vec![MemberChange::AddLearner(member(4))]),
-    );
+    cluster.ask(leader, change_request(vec![MemberChange::AddLearner(member(4))]));
     cluster.run(SECOND / 5);
     // A snapshot at the entry itself: the three initial members still decide, and the learner is
     // pending.
@@ -480,10 +373,7 @@ fn a_snapshot_carries_the_current_and_the_pending_memberships() {
     let manifest = stored_manifest.expect("it was kept");
     assert!(manifest.members.learners.is_empty());
     let (change_slot, upcoming_members) = &manifest.coming[0];
-    assert_eq!(
-        (*change_slot, upcoming_members.learners[0].node),
-        (membership_index, NodeId(4))
-    );
+    assert_eq!((*change_slot, upcoming_members.learners[0].node), (membership_index, NodeId(4)));
 
     let from = NodeId(leader);
     let received_request = Request::SnapshotReceived { from, manifest };
@@ -501,15 +391,9 @@ fn a_snapshot_carries_the_current_and_the_pending_memberships() {
 fn the_next_leader_finishes_a_change() {
     let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
     cluster.start(4, Vec::new());
-    cluster.ask(
-        leader,
-        change_request(vec![MemberChange::AddLearner(member(4))]),
-    );
+    cluster.ask(leader, change_request(vec![MemberChange::AddLearner(member(4))]));
     cluster.run(SECOND / 2);
-    cluster.ask(
-        leader,
-        change_request(vec![MemberChange::Promote(NodeId(4))]),
-    );
+    cluster.ask(leader, change_request(vec![MemberChange::Promote(NodeId(4))]));
     // Run for one message delay, so that only the acceptors know the entry.
     cluster.run(SECOND / 1_000);
     cluster.stop(leader);
@@ -535,10 +419,7 @@ fn a_removal_is_done_once_the_others_have_the_earlier_entries() {
         cluster.propose(leader, &"x".repeat(5_000));
         cluster.run(SECOND / 200);
     }
-    cluster.ask(
-        leader,
-        change_request(vec![MemberChange::Remove(NodeId(leaving_node))]),
-    );
+    cluster.ask(leader, change_request(vec![MemberChange::Remove(NodeId(leaving_node))]));
     let is_removal_done = |cluster: &Cluster| {
         cluster.events(leader).any(|event| match event {
             Event::MembersChanged { members, .. } => {
@@ -556,19 +437,13 @@ fn a_removal_is_done_once_the_others_have_the_earlier_entries() {
     let Index(membership_slot) = cluster.status(leader).members_entry;
     let last_slot = Index(membership_slot + small_alpha_options().alpha - 1);
     let known_chosen = cluster.status(lagging_node).chosen;
-    assert!(
-        known_chosen >= last_slot,
-        "it has {known_chosen} of {last_slot}"
-    );
+    assert!(known_chosen >= last_slot, "it has {known_chosen} of {last_slot}");
 }
 
 #[test]
 fn a_learner_is_promoted_only_if_it_lacks_at_most_alpha_slots() {
     let (mut cluster, leader) = cluster_with_leader(3, small_alpha_options());
-    cluster.ask(
-        leader,
-        change_request(vec![MemberChange::AddLearner(member(4))]),
-    );
+    cluster.ask(leader, change_request(vec![MemberChange::AddLearner(member(4))]));
     for _ in 0..3 * small_alpha_options().alpha {
         cluster.propose(leader, "x");
         cluster.run(SECOND / 20);
@@ -576,10 +451,7 @@ fn a_learner_is_promoted_only_if_it_lacks_at_most_alpha_slots() {
     let min_promotable_index = cluster.status(leader).chosen.0 - small_alpha_options().alpha;
     for known_chosen in [min_promotable_index - 1, min_promotable_index] {
         respond_to_heartbeat(&mut cluster, 4, leader, Index(known_chosen));
-        cluster.ask(
-            leader,
-            change_request(vec![MemberChange::Promote(NodeId(4))]),
-        );
+        cluster.ask(leader, change_request(vec![MemberChange::Promote(NodeId(4))]));
         let too_far_behind = Reason::TooFarBehind { node: NodeId(4) };
         assert_eq!(rejections(&cluster, leader), [too_far_behind]);
     }
@@ -589,13 +461,7 @@ fn a_learner_is_promoted_only_if_it_lacks_at_most_alpha_slots() {
 #[test]
 fn a_follower_under_a_lease_redirects_a_request_for_its_own_leadership() {
     let lease = Some(small_alpha_options().heartbeat * 2);
-    let (mut cluster, leader) = cluster_with_leader(
-        3,
-        Options {
-            lease,
-            ..small_alpha_options()
-        },
-    );
+    let (mut cluster, leader) = cluster_with_leader(3, Options { lease, ..small_alpha_options() });
     let follower = other_node(3, leader);
     let (token, to) = (Token(7), Some(NodeId(follower)));
     cluster.ask(follower, Request::TransferLeadership { token, to });

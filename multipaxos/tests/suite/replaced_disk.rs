@@ -15,11 +15,7 @@ use std::time::Duration;
 const MILLISECOND: Duration = Duration::from_millis(1);
 
 fn small_alpha_options() -> Options {
-    Options {
-        alpha: 8,
-        append_bytes_max: 10_000,
-        ..Options::default()
-    }
+    Options { alpha: 8, append_bytes_max: 10_000, ..Options::default() }
 }
 
 fn request_change(cluster: &mut Cluster, leader: u16, changes: Vec<MemberChange>) {
@@ -28,19 +24,11 @@ fn request_change(cluster: &mut Cluster, leader: u16, changes: Vec<MemberChange>
 }
 
 fn slot_position(slot: u64, kind: EntryKind) -> Place {
-    Place {
-        first: Index(slot),
-        epoch: Epoch::ZERO,
-        kind,
-        ..Place::default()
-    }
+    Place { first: Index(slot), epoch: Epoch::ZERO, kind, ..Place::default() }
 }
 
 fn membership_entry(slot: u64, members: &Membership) -> Run {
-    Run::single(
-        slot_position(slot, EntryKind::Membership),
-        &members.to_entry(),
-    )
+    Run::single(slot_position(slot, EntryKind::Membership), &members.to_entry())
 }
 
 fn noop(slot: u64) -> Run {
@@ -61,10 +49,7 @@ fn a_new_disk_is_asked_for_its_own_promise() {
         cluster.run(one_second);
     };
     cluster.stop(replaced_node);
-    change_members(
-        &mut cluster,
-        vec![MemberChange::Remove(NodeId(replaced_node))],
-    );
+    change_members(&mut cluster, vec![MemberChange::Remove(NodeId(replaced_node))]);
     for node in [replaced_node, 4] {
         cluster.start(node, Vec::new());
     }
@@ -75,17 +60,12 @@ fn a_new_disk_is_asked_for_its_own_promise() {
     change_members(&mut cluster, promotions.to_vec());
     assert_eq!(cluster.leaders(), [leader]);
     assert_eq!(cluster.status(leader).voters.len(), 4);
-    let recipients = cluster.sent[sent_count_before..]
-        .iter()
-        .filter_map(|sent| match sent {
-            (from, to, Message::Prepare { .. }) if *from == leader => Some(*to),
-            _ => None,
-        });
+    let recipients = cluster.sent[sent_count_before..].iter().filter_map(|sent| match sent {
+        (from, to, Message::Prepare { .. }) if *from == leader => Some(*to),
+        _ => None,
+    });
     let recipients: Vec<u16> = recipients.collect();
-    assert!(
-        recipients.contains(&replaced_node) && recipients.contains(&4),
-        "{recipients:?}"
-    );
+    assert!(recipients.contains(&replaced_node) && recipients.contains(&4), "{recipients:?}");
 }
 
 /// The membership changes that the leader at `node` rejected.
@@ -135,11 +115,7 @@ fn a_blank_disk_returns_once_the_others_have_the_entries_of_the_lost_one() {
     request_change(&mut cluster, 1, vec![MemberChange::Remove(NodeId(3))]);
     let mut attempt_count = 0;
     while !is_readmitted(&cluster) {
-        assert!(
-            attempt_count < 1_000,
-            "{:?}",
-            rejections(&cluster, 1).last()
-        );
+        assert!(attempt_count < 1_000, "{:?}", rejections(&cluster, 1).last());
         attempt_count += 1;
         cluster.run(20 * MILLISECOND);
         request_change(&mut cluster, 1, vec![MemberChange::AddLearner(member(3))]);
@@ -164,10 +140,7 @@ fn a_blank_disk_returns_once_the_others_have_the_entries_of_the_lost_one() {
 /// lost disk's promise, and learns of all three changes together.
 #[test]
 fn a_candidate_that_learns_of_other_members_asks_them_again() {
-    let options = Options {
-        alpha: 2,
-        ..Options::default()
-    };
+    let options = Options { alpha: 2, ..Options::default() };
     let mut cluster = Cluster::new(5, options);
     let (token, to) = (Token(8), Some(NodeId(1)));
     cluster.ask(1, Request::TransferLeadership { token, to });
@@ -185,10 +158,8 @@ fn a_candidate_that_learns_of_other_members_asks_them_again() {
     cluster.receive(3, 1, promise(Index::ZERO, Vec::new()));
 
     let members_without_node_3 = members(&[1, 2, 4, 5]);
-    let members_with_learner = Membership {
-        learners: vec![member(3)],
-        ..members_without_node_3.clone()
-    };
+    let members_with_learner =
+        Membership { learners: vec![member(3)], ..members_without_node_3.clone() };
     let all_voters = members(&[1, 2, 3, 4, 5]);
     let log = vec![
         membership_entry(1, &members_without_node_3),
@@ -221,10 +192,7 @@ fn cluster_grown_to_five() -> Cluster {
     make_leader(&mut cluster, 1);
     for node in [4, 5] {
         cluster.start(node, Vec::new());
-        let changes = [
-            MemberChange::AddLearner(member(node)),
-            MemberChange::Promote(NodeId(node)),
-        ];
+        let changes = [MemberChange::AddLearner(member(node)), MemberChange::Promote(NodeId(node))];
         for change in changes {
             request_change(&mut cluster, 1, vec![change]);
             cluster.run(500 * MILLISECOND);
@@ -242,11 +210,7 @@ fn remove_member(cluster: &mut Cluster, leader: u16, node: u16) {
 }
 
 fn add_learner(cluster: &mut Cluster, leader: u16, node: u16) {
-    request_change(
-        cluster,
-        leader,
-        vec![MemberChange::AddLearner(member(node))],
-    );
+    request_change(cluster, leader, vec![MemberChange::AddLearner(member(node))]);
 }
 
 /// Gives the node a snapshot of all chosen slots.
@@ -310,10 +274,7 @@ fn cluster_with_two_disks_lost() -> Cluster {
     cluster.run(500 * MILLISECOND);
     assert_eq!(rejections(&cluster, 1), []);
     let (node_chosen, leader_chosen) = (cluster.status(3).chosen, cluster.status(1).chosen);
-    assert!(
-        node_chosen.0 + 50 < leader_chosen.0,
-        "3 has caught up: {node_chosen}"
-    );
+    assert!(node_chosen.0 + 50 < leader_chosen.0, "3 has caught up: {node_chosen}");
     cluster
 }
 
@@ -322,16 +283,10 @@ fn a_snapshot_does_not_admit_a_blank_disk() {
     let mut cluster = cluster_with_two_disks_lost();
     let too_far_behind = Reason::TooFarBehind { node: NodeId(3) };
     add_learner(&mut cluster, 1, 5);
-    assert_eq!(
-        rejections(&cluster, 1),
-        std::slice::from_ref(&too_far_behind)
-    );
+    assert_eq!(rejections(&cluster, 1), std::slice::from_ref(&too_far_behind));
     take_snapshot(&mut cluster, 1);
     add_learner(&mut cluster, 1, 5);
-    assert_eq!(
-        rejections(&cluster, 1),
-        [too_far_behind.clone(), too_far_behind]
-    );
+    assert_eq!(rejections(&cluster, 1), [too_far_behind.clone(), too_far_behind]);
 }
 
 /// Only the snapshot's membership history records that there were five voters.
@@ -438,10 +393,7 @@ impl Outlet<Message, Event> for NullOutlet {
 /// pending there.
 #[test]
 fn the_end_of_a_configuration_is_durable_before_it_is_reported() {
-    let options = Options {
-        alpha: 2,
-        ..Options::default()
-    };
+    let options = Options { alpha: 2, ..Options::default() };
     let initial_members = Members::new([1, 2, 3].map(NodeId)).expect("distinct");
     let config = MultiPaxos::config(&options, &initial_members, NodeId(2)).expect("it fits");
     let mut node = <MultiPaxos as Protocol>::recover(config, Boot(1), []).expect("a blank disk");
@@ -454,15 +406,9 @@ fn the_end_of_a_configuration_is_durable_before_it_is_reported() {
         let (_, is_forced, _) = stepper.take_records();
         is_forced
     };
-    assert!(!learn_forces_write(vec![membership_entry(
-        1,
-        &members(&[1, 2, 3, 4])
-    )]));
+    assert!(!learn_forces_write(vec![membership_entry(1, &members(&[1, 2, 3, 4]))]));
     // The initial members decide slot 2, and other voters decide from slot 5 on.
-    assert!(learn_forces_write(vec![
-        noop(2),
-        membership_entry(3, &members(&[1, 2, 4]))
-    ]));
+    assert!(learn_forces_write(vec![noop(2), membership_entry(3, &members(&[1, 2, 4]))]));
 }
 
 /// Restarts node 1 from a snapshot that names no earlier membership, as release 0.1.0 wrote them,
@@ -487,10 +433,7 @@ fn a_leader_without_the_history_of_members_assumes_all_uninformed_nodes_voted() 
     lead_without_history(&mut cluster);
     add_learner(&mut cluster, 1, 5);
     let too_far_behind = Reason::TooFarBehind { node: NodeId(3) };
-    assert_eq!(
-        rejections(&cluster, 1),
-        std::slice::from_ref(&too_far_behind)
-    );
+    assert_eq!(rejections(&cluster, 1), std::slice::from_ref(&too_far_behind));
     // A change that adds no node is not affected.
     let context_change = MemberChange::SetContext(NodeId(2), "elsewhere".into());
     request_change(&mut cluster, 1, vec![context_change]);
@@ -553,21 +496,15 @@ fn a_deposed_leader_reports_its_own_removal_only_once_the_others_have_caught_up(
     let status = cluster.status(1);
     request_change(&mut cluster, 1, vec![MemberChange::Remove(NodeId(1))]);
     let prepare = Message::Prepare {
-        ballot: Ballot {
-            round: status.promised.round + 1,
-            node: NodeId(2),
-            ..status.promised
-        },
+        ballot: Ballot { round: status.promised.round + 1, node: NodeId(2), ..status.promised },
         after: status.chosen,
         released: status.promised,
     };
     cluster.receive(2, 1, prepare);
     assert!(cluster.leaders().is_empty());
 
-    let (first_slot, last_slot) = (
-        status.chosen.0 + 1,
-        status.chosen.0 + small_alpha_options().alpha,
-    );
+    let (first_slot, last_slot) =
+        (status.chosen.0 + 1, status.chosen.0 + small_alpha_options().alpha);
     let mut runs = vec![membership_entry(first_slot, &members(&[2, 3]))];
     runs.extend((first_slot + 1..=last_slot).map(noop));
     let chosen = Index(last_slot);

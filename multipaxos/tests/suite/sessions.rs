@@ -39,10 +39,7 @@ struct ServiceCluster {
 
 impl ServiceCluster {
     fn new(limits: Limits) -> Self {
-        let options = Options {
-            elections: false,
-            ..Options::default()
-        };
+        let options = Options { elections: false, ..Options::default() };
         Self::with_options(options, limits)
     }
 
@@ -70,9 +67,7 @@ impl ServiceCluster {
         loop {
             let events: Vec<_> = self.cluster.events(node).cloned().collect();
             for event in &events[application.events_handled..] {
-                application
-                    .service
-                    .event(Time::ZERO, event.clone(), &mut out);
+                application.service.event(Time::ZERO, event.clone(), &mut out);
             }
             application.events_handled = events.len();
             let responses = out.answers.drain(..).map(|(id, response)| (id.0, response));
@@ -96,26 +91,18 @@ impl ServiceCluster {
 
     fn campaign(&mut self, node: u16) {
         let (token, to) = (Token(0), Some(NodeId(node)));
-        self.cluster
-            .ask(node, Request::TransferLeadership { token, to });
+        self.cluster.ask(node, Request::TransferLeadership { token, to });
     }
 
     /// The client's call at `node`; sequence zero opens its session.
     fn call(&mut self, node: u16, sequence: u64, value: &'static str) -> u64 {
         self.call_count += 1;
-        let put = Operation::Put {
-            key: "k".into(),
-            value: value.into(),
-        };
+        let put = Operation::Put { key: "k".into(), value: value.into() };
         let call = Call {
             id: CallId(self.call_count),
             client: CLIENT,
             sequence: Sequence(sequence),
-            body: if sequence == 0 {
-                Bytes::new()
-            } else {
-                kv::encode(&put)
-            },
+            body: if sequence == 0 { Bytes::new() } else { kv::encode(&put) },
         };
         let mut out = Outbox::default();
         let application = self.applications.get_mut(&node).expect("it runs");
@@ -153,11 +140,7 @@ fn a_command_tried_again_at_the_next_leader_is_executed_once() {
     services.campaign(2);
     services.run(2 * MILLISECOND);
     assert_eq!(services.cluster.leaders(), [2]);
-    assert_eq!(
-        services.cluster.status(2).chosen,
-        chosen_before,
-        "recovered, not chosen"
-    );
+    assert_eq!(services.cluster.status(2).chosen, chosen_before, "recovered, not chosen");
     let retry_call = services.call(2, 1, "x");
     assert_eq!(services.write_result(2, retry_call), None);
     services.run(10 * MILLISECOND);
@@ -167,30 +150,20 @@ fn a_command_tried_again_at_the_next_leader_is_executed_once() {
         "it stands there twice"
     );
     let first_result = (chosen_before.0 + 1, Version(1));
-    assert_eq!(
-        services.write_result(2, retry_call),
-        Some(first_result),
-        "where it took effect"
-    );
+    assert_eq!(services.write_result(2, retry_call), Some(first_result), "where it took effect");
     let third_call = services.call(2, 1, "x");
     services.run(10 * MILLISECOND);
     assert_eq!(services.write_result(2, third_call), Some(first_result));
     let next_call = services.call(2, 2, "y");
     services.run(10 * MILLISECOND);
-    assert_eq!(
-        services.write_result(2, next_call),
-        Some((chosen_before.0 + 4, Version(2)))
-    );
+    assert_eq!(services.write_result(2, next_call), Some((chosen_before.0 + 4, Version(2))));
 }
 
 /// MP-17: a snapshot holds exactly the state at its index, including sessions, although its bytes
 /// are read after more has been applied. Later commands have the same results after a restore.
 #[test]
 fn a_snapshot_matches_its_manifest_and_includes_the_sessions() {
-    let limits = Limits {
-        snapshot_bytes: 60,
-        ..Limits::default()
-    };
+    let limits = Limits { snapshot_bytes: 60, ..Limits::default() };
     let mut services = ServiceCluster::new(limits);
     services.campaign(1);
     services.run(10 * MILLISECOND);
@@ -204,20 +177,12 @@ fn a_snapshot_matches_its_manifest_and_includes_the_sessions() {
     services.call(1, 4, "d");
     services.run(10 * MILLISECOND);
     let applied_index = services.applications[&2].service.applied();
-    let orders = &mut services
-        .applications
-        .get_mut(&2)
-        .expect("it runs")
-        .snapshots;
+    let orders = &mut services.applications.get_mut(&2).expect("it runs").snapshots;
     assert_eq!(orders.len(), 1, "another waits for this one");
     let Some(SnapshotOrder::Keep { manifest, chunks }) = orders.pop() else {
         panic!("{orders:?}");
     };
-    assert!(
-        manifest.index < applied_index,
-        "{} was applied when it was read",
-        applied_index
-    );
+    assert!(manifest.index < applied_index, "{} was applied when it was read", applied_index);
     let chunks: Vec<Bytes> = chunks.collect();
     let snapshot_index =
         Index::take(&mut Decoder::new(chunks[0].clone())).expect("it begins with that");
@@ -225,14 +190,9 @@ fn a_snapshot_matches_its_manifest_and_includes_the_sessions() {
 
     let mut restored_service = LogService::new(NodeId(3), KeyValue::default(), limits);
     let mut out = Outbox::<MultiPaxos>::default();
-    restored_service
-        .restore(chunks.into_iter(), &mut out)
-        .expect("it is whole");
+    restored_service.restore(chunks.into_iter(), &mut out).expect("it is whole");
     assert_eq!(restored_service.applied(), manifest.index);
-    assert_ne!(
-        restored_service.machine(),
-        services.applications[&2].service.machine()
-    );
+    assert_ne!(restored_service.machine(), services.applications[&2].service.machine());
     for event in services.cluster.events(2) {
         let consensus_core::contract::replicated_log::Event::Committed(entries) = event else {
             continue;
@@ -251,10 +211,7 @@ fn a_snapshot_matches_its_manifest_and_includes_the_sessions() {
 /// The leader applies `change` to itself, and responds to its operator. It has stepped down by the
 /// time the others have all entries that its own disk helped to decide.
 fn assert_leader_responds_after(change: impl FnOnce(NodeId) -> MemberChange) {
-    let options = Options {
-        alpha: 8,
-        ..Options::default()
-    };
+    let options = Options { alpha: 8, ..Options::default() };
     let mut services = ServiceCluster::with_options(options, Limits::default());
     services.run(1_000 * MILLISECOND);
     let leader = services.cluster.leaders()[0];

@@ -22,10 +22,7 @@ fn an_idle_leader_with_a_full_disk_is_replaced() {
 }
 
 pub(crate) fn enable_churn(options: &mut multipaxos::Options) {
-    options.unrest = Churn {
-        every: 7,
-        voters: true,
-    };
+    options.unrest = Churn { every: 7, voters: true };
     options.alpha = 2 + options.alpha % 30;
 }
 
@@ -81,10 +78,7 @@ fn reads_from_a_lease_are_fresh_while_clocks_are_off() {
         assert!(outcome.violation.is_none(), "{}", replay_hint(&outcome));
         skew_fault_count += outcome.faults.get(&FaultKind::Skew).copied().unwrap_or(0);
     }
-    assert!(
-        skew_fault_count > 300,
-        "few clocks were off: {skew_fault_count}"
-    );
+    assert!(skew_fault_count > 300, "few clocks were off: {skew_fault_count}");
 }
 
 #[cfg(feature = "faults")]

@@ -52,8 +52,7 @@ impl Service<MultiPaxos> for SnapshotRecorder {
         match report {
             SnapshotReport::Received { from, manifest } => {
                 let manifest = Box::new(manifest);
-                out.requests
-                    .push(Request::SnapshotReceived { from, manifest });
+                out.requests.push(Request::SnapshotReceived { from, manifest });
             }
             SnapshotReport::Opened { manifest, .. } => self.lock().1.push(manifest.id),
             _ => {}
@@ -62,15 +61,9 @@ impl Service<MultiPaxos> for SnapshotRecorder {
 }
 
 async fn assert_both_snapshots_are_restored(placement: Placement) {
-    let options = Options {
-        placement,
-        status_every: Duration::ZERO,
-        ..Options::default()
-    };
-    let protocol_options = multipaxos::Options {
-        elections: false,
-        ..multipaxos::Options::default()
-    };
+    let options = Options { placement, status_every: Duration::ZERO, ..Options::default() };
+    let protocol_options =
+        multipaxos::Options { elections: false, ..multipaxos::Options::default() };
     let node_parts = runtime::parts::<MultiPaxos>(3, &protocol_options, &options);
     let node_parts = node_parts.into_iter().next().expect("three nodes");
     let (recorder, reports) = (SnapshotRecorder::default(), SnapshotReports::default());
@@ -88,10 +81,7 @@ async fn assert_both_snapshots_are_restored(placement: Placement) {
         let from = NodeId(2);
         reports.tell(SnapshotReport::Received { from, manifest });
     }
-    let snapshots = Snapshots {
-        keeper: Arc::new(recorder.clone()),
-        reports,
-    };
+    let snapshots = Snapshots { keeper: Arc::new(recorder.clone()), reports };
     let node = runtime::start_on(
         node_parts,
         Box::new(recorder.clone()),

@@ -5,10 +5,7 @@ use multipaxos::{MultiPaxos, Options};
 use std::time::Duration;
 
 fn options() -> Options {
-    Options {
-        keep_bytes: 0,
-        ..Options::default()
-    }
+    Options { keep_bytes: 0, ..Options::default() }
 }
 
 consensus_core::contract_tests! { snapshots for MultiPaxos:
@@ -21,10 +18,7 @@ consensus_core::contract_tests! { snapshots for MultiPaxos:
 /// The log is long, so the storage repeatedly asks to reclaim while the replica catches up.
 #[test]
 fn a_replica_that_has_installed_a_snapshot_gets_the_slots_that_follow() {
-    let options = Options {
-        append_bytes_max: 1,
-        ..options()
-    };
+    let options = Options { append_bytes_max: 1, ..options() };
     let mut transfer = Transfer::<MultiPaxos>::start(&options, 0);
     transfer.disconnect();
     let second_snapshot = transfer.commit(300, 1);
@@ -36,10 +30,7 @@ fn a_replica_that_has_installed_a_snapshot_gets_the_slots_that_follow() {
         transfer.reclaim();
     }
     assert_eq!(transfer.take_offers(), []);
-    assert_eq!(
-        transfer.log(transfer.follower).commit,
-        second_snapshot.index
-    );
+    assert_eq!(transfer.log(transfer.follower).commit, second_snapshot.index);
     assert_eq!(transfer.log(transfer.leader).base, second_snapshot.index);
 }
 
@@ -52,10 +43,6 @@ fn the_slots_are_retained_longer_for_a_larger_snapshot() {
         transfer.commit(4, 1);
         transfer.cluster.run(Duration::from_secs(60));
         let compacted_index = transfer.reclaim();
-        assert_eq!(
-            compacted_index == transfer.first.index,
-            is_retained,
-            "{snapshot_bytes} bytes"
-        );
+        assert_eq!(compacted_index == transfer.first.index, is_retained, "{snapshot_bytes} bytes");
     }
 }

@@ -121,10 +121,7 @@ pub(crate) fn run(flags: &CertsFlags) -> anyhow::Result<u8> {
         crate::output::showln!("node {node}  {}", files.certificate.display());
     }
     for role in [Role::Client, Role::Operator] {
-        crate::output::showln!(
-            "{role}  {}",
-            Files::of(role, directory).certificate.display()
-        );
+        crate::output::showln!("{role}  {}", Files::of(role, directory).certificate.display());
     }
     crate::output::eshowln!(
         "keys have mode 0600; keep ca.key off the nodes, because it can impersonate any node; \
@@ -180,10 +177,8 @@ fn create_files(
 
 /// Copies a file to a path that must not exist yet.
 fn copy_new(source_path: &Path, target_path: &Path) -> io::Result<()> {
-    let (contents, permissions) = (
-        fs::read(source_path)?,
-        fs::metadata(source_path)?.permissions(),
-    );
+    let (contents, permissions) =
+        (fs::read(source_path)?, fs::metadata(source_path)?.permissions());
     let mut options = File::options();
     let options = options.write(true).create_new(true);
     let mut file = options.mode(permissions.mode()).open(target_path)?;

@@ -42,16 +42,9 @@ pub fn refused(error: impl Into<anyhow::Error>) -> anyhow::Error {
 pub fn one_line(error: &anyhow::Error) -> String {
     let mut messages: Vec<String> = Vec::new();
     for cause in error.chain() {
-        let text = cause
-            .to_string()
-            .split_whitespace()
-            .collect::<Vec<_>>()
-            .join(" ");
+        let text = cause.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
         // Many errors repeat the text of their source.
-        if messages
-            .last()
-            .is_none_or(|last_message| !last_message.ends_with(&text))
-        {
+        if messages.last().is_none_or(|last_message| !last_message.ends_with(&text)) {
             messages.push(text);
         }
     }
@@ -83,10 +76,7 @@ mod tests {
         let error = Err::<(), _>(refusal("port 7 is in use\nby another"))
             .context("node 2 cannot start")
             .expect_err("it is an error");
-        assert_eq!(
-            one_line(&error),
-            "node 2 cannot start: port 7 is in use by another"
-        );
+        assert_eq!(one_line(&error), "node 2 cannot start: port 7 is in use by another");
     }
 
     #[test]

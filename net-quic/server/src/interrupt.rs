@@ -46,10 +46,7 @@ impl StopSignals {
             true => None,
             false => Some(signal(SignalKind::hangup())?),
         };
-        Ok(Self {
-            hangup,
-            ..Self::without_hangup()?
-        })
+        Ok(Self { hangup, ..Self::without_hangup()? })
     }
 
     fn without_hangup() -> io::Result<Self> {

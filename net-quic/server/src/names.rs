@@ -4,11 +4,7 @@
 #[doc(alias = "find_known_name")]
 pub fn known<'a>(word: &str, known_names: &[&'a str]) -> Option<&'a str> {
     let exact_match = known_names.iter().find(|name| **name == word);
-    let find_similar = || {
-        known_names
-            .iter()
-            .find(|name| normalize(name) == normalize(word))
-    };
+    let find_similar = || known_names.iter().find(|name| normalize(name) == normalize(word));
     exact_match.or_else(find_similar).copied()
 }
 

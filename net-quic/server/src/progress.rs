@@ -43,12 +43,7 @@ impl Progress {
         if bar.is_none() {
             crate::output::eshowln!("{label}: {total_steps} {unit}");
         }
-        Self {
-            bar,
-            total_steps,
-            label,
-            printed_at: Instant::now(),
-        }
+        Self { bar, total_steps, label, printed_at: Instant::now() }
     }
 
     /// Updates the position and a short message.
@@ -142,9 +137,7 @@ pub(crate) fn group_progress_reporter(
     move |groups_changed| {
         if group_count > 1 {
             let activity = activity.get_or_init(|| Activity::begin(command, "starting"));
-            activity.step(format_args!(
-                "{groups_changed} of {group_count} groups changed"
-            ));
+            activity.step(format_args!("{groups_changed} of {group_count} groups changed"));
         }
     }
 }

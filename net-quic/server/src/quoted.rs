@@ -20,12 +20,7 @@ mod tests {
 
     #[test]
     fn only_words_that_a_shell_would_change_are_quoted() {
-        for plain_word in [
-            "cluster/node-1.toml",
-            "--at",
-            "10.0.0.1:4700,db2:4700",
-            "größe",
-        ] {
+        for plain_word in ["cluster/node-1.toml", "--at", "10.0.0.1:4700,db2:4700", "größe"] {
             assert_eq!(quoted(plain_word), plain_word);
         }
         assert_eq!(quoted("my cluster/node-1.toml"), "'my cluster/node-1.toml'");
@@ -34,17 +29,7 @@ mod tests {
 
     #[test]
     fn quoted_words_round_trip_through_a_shell() {
-        let words = [
-            "",
-            "a b",
-            "it's",
-            "$HOME",
-            "`x`",
-            "a\"b\\c",
-            "*",
-            "[::]:4700",
-            "a;b&c|d>e#",
-        ];
+        let words = ["", "a b", "it's", "$HOME", "`x`", "a\"b\\c", "*", "[::]:4700", "a;b&c|d>e#"];
         for word in words {
             let script = format!("printf %s {}", quoted(word));
             let output = Command::new("sh").args(["-c", &script]).output();

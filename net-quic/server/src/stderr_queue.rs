@@ -87,19 +87,11 @@ impl LineCounts {
 impl Queue {
     fn new(output: impl Write + Send + 'static, capacity: usize) -> Self {
         let counts = Arc::<LineCounts>::default();
-        let sink = Sink {
-            output,
-            counts: Arc::clone(&counts),
-            reported_drop_count: 0,
-        };
+        let sink = Sink { output, counts: Arc::clone(&counts), reported_drop_count: 0 };
         let builder = NonBlockingBuilder::default().buffered_lines_limit(capacity);
         let (writer, worker) = builder.lossy(true).thread_name("stderr").finish(sink);
         counts.dropped.get_or_init(|| writer.error_counter());
-        Self {
-            writer,
-            counts,
-            _worker: worker,
-        }
+        Self { writer, counts, _worker: worker }
     }
 
     fn drain(&self, timeout: Duration) {

@@ -128,10 +128,8 @@ pub fn take_name() {
 
 /// Reports this node's address to the parent.
 pub fn report_ready(address: NodeAddress) -> anyhow::Result<()> {
-    print_json_line(&Ready {
-        node_address: address,
-    })
-    .context("telling the parent that the node is ready")
+    print_json_line(&Ready { node_address: address })
+        .context("telling the parent that the node is ready")
 }
 
 fn print_json_line(message: &impl Serialize) -> anyhow::Result<()> {

@@ -15,11 +15,7 @@ impl Terminal {
     /// Standard error of this process.
     pub(crate) fn of_stderr() -> Self {
         let (term, no_color) = (env::var_os("TERM"), env::var_os("NO_COLOR"));
-        Self::new(
-            std::io::stderr().is_terminal(),
-            term.as_deref(),
-            no_color.as_deref(),
-        )
+        Self::new(std::io::stderr().is_terminal(), term.as_deref(), no_color.as_deref())
     }
 
     fn new(is_terminal: bool, term: Option<&OsStr>, no_color: Option<&OsStr>) -> Self {
@@ -48,11 +44,7 @@ mod tests {
             let [term_value, no_color_value] = [term, no_color].map(|value| value.map(OsStr::new));
             let terminal = Terminal::new(is_terminal, term_value, no_color_value);
             let capabilities = (terminal.supports_progress_bars, terminal.has_colours);
-            assert_eq!(
-                capabilities,
-                (expects_bars, expects_colours),
-                "{term:?}, {no_color:?}"
-            );
+            assert_eq!(capabilities, (expects_bars, expects_colours), "{term:?}, {no_color:?}");
         }
     }
 }

@@ -95,10 +95,7 @@ impl fmt::Display for BackupProgress<'_> {
             Self::Preparing(node) => write!(f, "node {node} is writing a snapshot"),
             Self::Copying { node, bytes, total } => {
                 let (copied_mib, total_mib) = (mib(bytes), mib(total));
-                write!(
-                    f,
-                    "copied {copied_mib:.1} of {total_mib:.1} MiB from node {node}"
-                )
+                write!(f, "copied {copied_mib:.1} of {total_mib:.1} MiB from node {node}")
             }
             Self::CopyingShards { bytes } => write!(f, "copied {:.1} MiB", mib(bytes)),
             Self::Stalled(node, error) => write!(f, "waiting for node {node}: {error}"),

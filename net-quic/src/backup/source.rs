@@ -88,9 +88,7 @@ impl Download<'_> {
             };
             (self.observer)(BackupProgress::SourceFailed(node, &error));
             // Snapshots of two nodes differ, so the copy cannot resume.
-            target
-                .run_blocking(move |target| target.truncate(start_offset))
-                .await?;
+            target.run_blocking(move |target| target.truncate(start_offset)).await?;
             node = next_node;
         }
     }
@@ -104,10 +102,7 @@ impl Download<'_> {
         let (client, min_index) = (self.client, self.min_index);
         let mut abandon_signal = pin!(self.until_abandoned(node));
         (self.observer)(BackupProgress::Preparing(node));
-        let snapshot_request = |id| ClientRequest::KeepBackup {
-            id,
-            from: min_index,
-        };
+        let snapshot_request = |id| ClientRequest::KeepBackup { id, from: min_index };
         let manifest = tokio::select! {
             biased;
             manifest = client.request_backup(node, self.options.patience, snapshot_request) => manifest?,
@@ -126,15 +121,8 @@ impl Download<'_> {
         };
         let (source, options) = ((node, manifest.size), self.options);
         let end_offset = start_offset
-            + copy_chunks(
-                target,
-                source,
-                options,
-                self.observer,
-                abandon_signal,
-                read_chunk,
-            )
-            .await?;
+            + copy_chunks(target, source, options, self.observer, abandon_signal, read_chunk)
+                .await?;
         (self.observer)(BackupProgress::Verifying);
         let backup =
             target.run_blocking(move |target| target.read_snapshot(start_offset..end_offset));
@@ -169,10 +157,7 @@ impl Download<'_> {
     /// Picks the most up-to-date follower with disk space among the untried nodes, or else the
     /// leader.
     pub(super) async fn best_source(&self) -> Option<NodeId> {
-        let untried_nodes = self
-            .client
-            .nodes()
-            .filter(|node| !self.tried_nodes.contains(node));
+        let untried_nodes = self.client.nodes().filter(|node| !self.tried_nodes.contains(node));
         let (last_resort_nodes, responsive_nodes): (Vec<_>, _) =
             untried_nodes.partition(|node| self.unresponsive_nodes.contains(*node));
         match self.best_of(responsive_nodes).await {
@@ -182,9 +167,8 @@ impl Download<'_> {
     }
 
     async fn best_of(&self, nodes: Vec<NodeId>) -> Option<NodeId> {
-        let statuses = nodes
-            .into_iter()
-            .map(|node| self.client.fetch_status(node, self.unresponsive_nodes));
+        let statuses =
+            nodes.into_iter().map(|node| self.client.fetch_status(node, self.unresponsive_nodes));
         let statuses = futures_util::future::join_all(statuses).await;
         // A node of release 0.1.0 can only reject the request. Its advice to upgrade is useful as
         // the first error, but must not replace the error of another node.
@@ -192,12 +176,7 @@ impl Download<'_> {
         let usable_statuses =
             statuses.filter(|status| status.reports_version || self.tried_nodes.is_empty());
         let best_status = usable_statuses.max_by_key(|status| {
-            (
-                status.reports_version,
-                !status.disk_full,
-                !status.is_leader,
-                status.applied,
-            )
+            (status.reports_version, !status.disk_full, !status.is_leader, status.applied)
         });
         best_status.map(|status| status.node)
     }
@@ -225,12 +204,7 @@ struct SourceHealth {
 
 impl SourceHealth {
     const fn new(node: NodeId, min_index: Index) -> Self {
-        Self {
-            node,
-            min_index,
-            last_position: None,
-            stalled_since: None,
-        }
+        Self { node, min_index, last_position: None, stalled_since: None }
     }
 
     /// Returns why and since when the source is stalled, if it is.
@@ -239,17 +213,14 @@ impl SourceHealth {
             // The connection is alive. On a slow link the status waits behind a chunk.
             Err(CallError::Timeout) => None,
             Err(error) => Some(error.into()),
-            Ok(status) => source_status(self.node, &status)
-                .ok()
-                .flatten()
-                .and_then(|status| {
-                    let position = Some((status.applied, status.received_bytes));
-                    let has_progressed =
-                        std::mem::replace(&mut self.last_position, position) != position;
-                    // A follower that is cut off from the leader would never reach the index.
-                    let is_stuck = status.applied < self.min_index.0 && !has_progressed;
-                    is_stuck.then_some(BackupError::Behind(self.node))
-                }),
+            Ok(status) => source_status(self.node, &status).ok().flatten().and_then(|status| {
+                let position = Some((status.applied, status.received_bytes));
+                let has_progressed =
+                    std::mem::replace(&mut self.last_position, position) != position;
+                // A follower that is cut off from the leader would never reach the index.
+                let is_stuck = status.applied < self.min_index.0 && !has_progressed;
+                is_stuck.then_some(BackupError::Behind(self.node))
+            }),
         };
         let stall_start = self.stalled_since.unwrap_or_else(Instant::now);
         self.stalled_since = error.is_some().then_some(stall_start);
@@ -267,13 +238,8 @@ async fn copy_chunks<R: Future<Output = Result<Bytes, CallError>>>(
     mut abandon_signal: Pin<&mut impl Future<Output = BackupError>>,
     read_chunk: impl Fn(u64, Duration) -> R,
 ) -> Result<u64, BackupError> {
-    let report_progress = |bytes| {
-        observer(BackupProgress::Copying {
-            node,
-            bytes,
-            total: total_bytes,
-        })
-    };
+    let report_progress =
+        |bytes| observer(BackupProgress::Copying { node, bytes, total: total_bytes });
     let started_at = Instant::now();
     let (mut last_progress_at, mut copied_bytes) = (started_at, 0);
     report_progress(0);
@@ -329,15 +295,9 @@ mod tests {
             Ok::<_, CallError>(Bytes::from_static(&[7; 10]))
         };
         let (options, never_cancelled) = (BackupOptions::default(), pin!(std::future::pending()));
-        let copied_bytes = copy_chunks(
-            &target,
-            (NodeId(1), 30),
-            &options,
-            &|_| {},
-            never_cancelled,
-            read_chunk,
-        )
-        .await;
+        let copied_bytes =
+            copy_chunks(&target, (NodeId(1), 30), &options, &|_| {}, never_cancelled, read_chunk)
+                .await;
         assert_eq!(copied_bytes.expect("it has made progress all the time"), 30);
     }
 
@@ -396,19 +356,14 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("a.backup");
         for (node, expected_sources) in [(None, &[3, 1, 2][..]), (Some(NodeId(2)), &[2])] {
-            let options = BackupOptions {
-                node,
-                ..BackupOptions::default()
-            };
+            let options = BackupOptions { node, ..BackupOptions::default() };
             let (sender, sources) = std::sync::mpsc::channel();
             let observe = move |progress: BackupProgress<'_>| {
                 if let BackupProgress::Preparing(node) = progress {
                     sender.send(node.0).unwrap();
                 }
             };
-            let result = operator
-                .backup(&file, &options.with_progress(observe))
-                .await;
+            let result = operator.backup(&file, &options.with_progress(observe)).await;
             let is_denied = matches!(result, Err(BackupError::Call(CallError::Denied(_))));
             assert!(is_denied, "{result:?}");
             assert_eq!(Vec::from_iter(sources.try_iter()), expected_sources);

@@ -53,10 +53,8 @@ impl Target {
         }
         let destination = resolve_symlinks(file);
         let temp_path = atomic_rename::sibling(&destination, ".part");
-        let temp_file = open_exclusive(&temp_path).map_err(|source| BackupError::Io {
-            file: temp_path.clone(),
-            source,
-        })?;
+        let temp_file = open_exclusive(&temp_path)
+            .map_err(|source| BackupError::Io { file: temp_path.clone(), source })?;
         Ok(Self {
             file: file.components().collect(),
             destination,
@@ -73,10 +71,7 @@ impl Target {
     }
 
     fn io_error(&self, source: io::Error) -> BackupError {
-        BackupError::Io {
-            file: self.temp_path.clone(),
-            source,
-        }
+        BackupError::Io { file: self.temp_path.clone(), source }
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
@@ -84,9 +79,7 @@ impl Target {
         write_result.map_err(|error| self.io_error(error))?;
         self.written_bytes += bytes.len() as u64;
         if self.written_bytes - self.synced_bytes >= SYNC_INTERVAL_BYTES {
-            self.temp_file
-                .sync_data()
-                .map_err(|error| self.io_error(error))?;
+            self.temp_file.sync_data().map_err(|error| self.io_error(error))?;
             self.synced_bytes = self.written_bytes;
         }
         Ok(())
@@ -94,9 +87,7 @@ impl Target {
 
     /// Discards everything after the first `length` bytes.
     pub(super) fn truncate(&mut self, length: u64) -> Result<(), BackupError> {
-        self.temp_file
-            .set_len(length)
-            .map_err(|error| self.io_error(error))?;
+        self.temp_file.set_len(length).map_err(|error| self.io_error(error))?;
         (self.written_bytes, self.synced_bytes) = (length, self.synced_bytes.min(length));
         Ok(())
     }
@@ -106,14 +97,9 @@ impl Target {
         &self,
         verify: impl FnOnce(File, &Path) -> Result<B, SnapshotError>,
     ) -> Result<B, BackupError> {
-        self.temp_file
-            .sync_all()
-            .map_err(|error| self.io_error(error))?;
+        self.temp_file.sync_all().map_err(|error| self.io_error(error))?;
         // Reuse the handle: CIFS does not allow opening a locked file by name.
-        let temp_file = self
-            .temp_file
-            .try_clone()
-            .map_err(|error| self.io_error(error))?;
+        let temp_file = self.temp_file.try_clone().map_err(|error| self.io_error(error))?;
         Ok(verify(temp_file, &self.temp_path)?)
     }
 
@@ -150,10 +136,9 @@ impl Target {
                 );
                 Ok(())
             }
-            sync_result => sync_result.map_err(|source| BackupError::Io {
-                file: self.file.clone(),
-                source,
-            }),
+            sync_result => {
+                sync_result.map_err(|source| BackupError::Io { file: self.file.clone(), source })
+            }
         }
     }
 }
@@ -177,8 +162,7 @@ impl AsyncTarget {
 
     /// Appends `bytes`, and returns the length of the file.
     pub(super) async fn write(&self, bytes: Bytes) -> Result<u64, BackupError> {
-        self.run_blocking(move |target| target.write(&bytes).map(|()| target.written_bytes))
-            .await
+        self.run_blocking(move |target| target.write(&bytes).map(|()| target.written_bytes)).await
     }
 }
 
@@ -209,12 +193,7 @@ fn resolve_symlinks(file: &Path) -> PathBuf {
 fn open_exclusive(temp_path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     // Truncate only after locking. Use mode 0600 because the file holds user data.
-    options
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .mode(0o600);
+    options.read(true).write(true).create(true).truncate(false).mode(0o600);
     loop {
         let temp_file = options.open(temp_path)?;
         match temp_file.try_lock() {
@@ -287,10 +266,8 @@ mod tests {
     #[test]
     fn a_symlink_is_preserved_and_the_backup_goes_to_its_target() {
         let directory = tempfile::tempdir().unwrap();
-        let (link, backup_dir) = (
-            directory.path().join("latest.backup"),
-            directory.path().join("disk"),
-        );
+        let (link, backup_dir) =
+            (directory.path().join("latest.backup"), directory.path().join("disk"));
         fs::create_dir(&backup_dir).expect("the test directory is writable");
         symlink("disk/latest.backup", &link).expect("nothing is there");
         let destination = backup_dir.join("latest.backup");

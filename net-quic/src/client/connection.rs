@@ -122,13 +122,7 @@ impl ClientConnection {
         limits: &Limits,
         directory: Arc<Directory>,
     ) -> Arc<Self> {
-        let EstablishedConnection {
-            send,
-            frames,
-            hello,
-            version,
-            ..
-        } = established;
+        let EstablishedConnection { send, frames, hello, version, .. } = established;
         let client_connection = Arc::new(Self {
             node,
             connection,
@@ -152,11 +146,7 @@ impl ClientConnection {
         let receive_window = limits.receive_window;
         tokio::spawn(async move {
             let CloseGuard(this) = &close_guard;
-            let has_calls = || {
-                this.pending_calls()
-                    .as_ref()
-                    .is_some_and(|calls| !calls.is_empty())
-            };
+            let has_calls = || this.pending_calls().as_ref().is_some_and(|calls| !calls.is_empty());
             tokio::select! {
                 () = this.queue.drain(epoch) => {}
                 close_reason = this.dispatch_responses(frames, &directory) => {
@@ -174,16 +164,12 @@ impl ClientConnection {
     fn pending_calls(
         &self,
     ) -> std::sync::MutexGuard<'_, Option<BTreeMap<u64, oneshot::Sender<ClientResponse>>>> {
-        self.pending_calls
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.pending_calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn is_pending(&self, id: u64) -> bool {
         let pending_calls = &*self.pending_calls();
-        pending_calls
-            .as_ref()
-            .is_some_and(|calls| calls.contains_key(&id))
+        pending_calls.as_ref().is_some_and(|calls| calls.contains_key(&id))
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -239,10 +225,7 @@ impl ClientConnection {
     /// Whether the node has served any call during the second half of the time since `sent_at`. If so,
     /// it is slow rather than down.
     pub(crate) fn has_responded_recently(&self, sent_at: Instant) -> bool {
-        let threshold = self
-            .started_at
-            .elapsed()
-            .saturating_sub(sent_at.elapsed() / 2);
+        let threshold = self.started_at.elapsed().saturating_sub(sent_at.elapsed() / 2);
         let last_response_us = self.last_response_us.load(Relaxed);
         last_response_us > 0 && Duration::from_micros(last_response_us) >= threshold
     }
@@ -251,10 +234,8 @@ impl ClientConnection {
     /// the node's full status, and one query is enough: the node then pushes leader changes until
     /// its replica stops.
     pub(crate) fn may_query_leader(&self, group: GroupId) -> bool {
-        let mut last_queries = self
-            .last_leader_queries
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut last_queries =
+            self.last_leader_queries.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         let last_query_at = last_queries.get(&group);
         let is_due = last_query_at.is_none_or(|last_query_at| {
@@ -288,20 +269,14 @@ impl ClientConnection {
     ) -> Result<PendingResponse<'_>, CallError> {
         let id = self.next_request_id.fetch_add(1, Relaxed);
         let (sender, receiver) = oneshot::channel();
-        let pending_response = PendingResponse {
-            connection: self,
-            id,
-            receiver,
-        };
+        let pending_response = PendingResponse { connection: self, id, receiver };
         if self.queue.unsent_bytes() > UNSENT_BYTES_MAX {
             let busy = Answer::Refused(Refusal::Busy);
             let _ = sender.send(ClientResponse::from_answer(id, busy));
             return Ok(pending_response);
         }
-        let connection_lost = || CallError::Unreachable {
-            node: self.node,
-            reason: "the connection was lost".into(),
-        };
+        let connection_lost =
+            || CallError::Unreachable { node: self.node, reason: "the connection was lost".into() };
         let calls_in_flight = match &mut *self.pending_calls() {
             Some(pending_calls) => {
                 pending_calls.insert(id, sender);
@@ -314,16 +289,12 @@ impl ClientConnection {
         }
         let request = build_request(id);
         let max_frame_bytes = self.frame_bytes_max;
-        match self.queue.push(max_frame_bytes, |out, splices| {
-            request.encode_spliced(out, splices)
-        }) {
+        match self.queue.push(max_frame_bytes, |out, splices| request.encode_spliced(out, splices))
+        {
             PushResult::Queued { .. } => {}
             PushResult::Closed => return Err(connection_lost()),
             PushResult::Oversize(size) => {
-                return Err(CallError::TooLarge {
-                    size,
-                    limit: max_frame_bytes,
-                });
+                return Err(CallError::TooLarge { size, limit: max_frame_bytes });
             }
         }
         if calls_in_flight < BATCH_WRITES_MIN_CALLS {
@@ -353,19 +324,11 @@ impl ClientConnection {
                             directory.apply_view(view);
                             continue;
                         }
-                        ClientResponse::Leads {
-                            group,
-                            epoch,
-                            leader,
-                        } => {
+                        ClientResponse::Leads { group, epoch, leader } => {
                             directory.leader(group).record_leader(epoch, leader);
                             continue;
                         }
-                        ClientResponse::Part {
-                            id,
-                            left: remaining_bytes,
-                            bytes,
-                        } => {
+                        ClientResponse::Part { id, left: remaining_bytes, bytes } => {
                             if !self.is_pending(id) {
                                 assembler.forget(id);
                                 continue;
@@ -381,19 +344,15 @@ impl ClientConnection {
                         complete_response => complete_response,
                     };
                     let pending_calls = &mut *self.pending_calls();
-                    let caller = pending_calls
-                        .as_mut()
-                        .and_then(|calls| calls.remove(&response.id()));
+                    let caller =
+                        pending_calls.as_mut().and_then(|calls| calls.remove(&response.id()));
                     if let Some(caller) = caller {
                         // The caller may have stopped waiting.
                         let _ = caller.send(response);
                     }
                 }
                 if !frames.fill().await? {
-                    return Err(CloseReason::new(
-                        Counter::PeersLost,
-                        "the node ended the stream",
-                    ));
+                    return Err(CloseReason::new(Counter::PeersLost, "the node ended the stream"));
                 }
             }
         };
@@ -507,12 +466,7 @@ pub(crate) mod tests {
         let client = Client::connect(addresses, &identity, Limits::default(), None).unwrap();
         let client = client.group(GROUP);
         let calls = (0..100).map(|caller| {
-            client.call(
-                ClientId(caller),
-                Sequence(1),
-                Bytes::new(),
-                20 * LEADER_QUERY_INTERVAL,
-            )
+            client.call(ClientId(caller), Sequence(1), Bytes::new(), 20 * LEADER_QUERY_INTERVAL)
         });
         for response in futures_util::future::join_all(calls).await {
             assert_eq!(response, Ok(Answer::Done(Bytes::new())));

@@ -91,10 +91,7 @@ impl Connector {
             details: None,
         };
         let not_after = watch::Sender::new(certificate_info.not_after);
-        tokio::spawn(expiry::warn_before_expiry(
-            not_after.subscribe(),
-            "this client",
-        ));
+        tokio::spawn(expiry::warn_before_expiry(not_after.subscribe(), "this client"));
         Ok(Self {
             runtime: Handle::current(),
             sockets: Mutex::new(Some([None, None])),
@@ -144,20 +141,14 @@ impl Connector {
         let (certificate_info, role) = (identity.name(), current_identity.name().role);
         if (certificate_info.cluster, certificate_info.role) != (self.hello.cluster, role) {
             return Err(NetError::WrongIdentity {
-                found: format!(
-                    "{} of cluster {}",
-                    certificate_info.role, certificate_info.cluster
-                ),
+                found: format!("{} of cluster {}", certificate_info.role, certificate_info.cluster),
                 expected: format!("{role} of cluster {}", self.hello.cluster),
             });
         }
         verify::check_replacement(&current_identity, identity)?;
         let client_config = quic::client_config(identity, tls::CLIENT_ALPN, &self.limits)?;
         let revoked_certificates = RevokedCertificates::from_crls(identity.revoked())?;
-        *self
-            .client_config
-            .write()
-            .unwrap_or_else(PoisonError::into_inner) = client_config;
+        *self.client_config.write().unwrap_or_else(PoisonError::into_inner) = client_config;
         self.not_after.send_replace(certificate_info.not_after);
         *self.revoked.lock().unwrap_or_else(PoisonError::into_inner) = revoked_certificates;
         current_identity.clone_from(identity);
@@ -170,10 +161,7 @@ impl Connector {
     /// The CRLs in use.
     pub(crate) fn crls(&self) -> Vec<CertificateRevocationListDer<'static>> {
         let revoked_certificates = self.revoked.lock();
-        revoked_certificates
-            .unwrap_or_else(PoisonError::into_inner)
-            .1
-            .clone()
+        revoked_certificates.unwrap_or_else(PoisonError::into_inner).1.clone()
     }
 
     /// Rejects a node whose certificate is on any CRL. TLS itself consults only one CRL per
@@ -190,9 +178,7 @@ impl Connector {
 
     fn client_config(&self) -> quinn::ClientConfig {
         let client_config = self.client_config.read();
-        client_config
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        client_config.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub(crate) const fn cluster(&self) -> consensus_core::ClusterId {
@@ -247,10 +233,7 @@ impl Connector {
         node: NodeId,
         known_node: &KnownNode,
     ) -> Result<Arc<ClientConnection>, String> {
-        let addresses = self
-            .host_names
-            .resolve_for_client(&known_node.hosts()?)
-            .await?;
+        let addresses = self.host_names.resolve_for_client(&known_node.hosts()?).await?;
         self.update_link_addresses();
         let server_name = dns_name(self.hello.cluster, node);
         let first_connection = race::first_success(addresses, async |address| {
@@ -270,13 +253,7 @@ impl Connector {
             close_message.unwrap_or(close_reason.reason)
         })?;
         let directory = Arc::clone(&self.directory);
-        Ok(ClientConnection::start(
-            node,
-            connection,
-            established,
-            &self.limits,
-            directory,
-        ))
+        Ok(ClientConnection::start(node, connection, established, &self.limits, directory))
     }
 
     /// Connects to one address, retrying with exponential backoff while the node rejects new
@@ -368,25 +345,16 @@ mod tests {
         let relay = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let (address_tx, address_rx) = watch::channel(relay.local_addr().unwrap());
         let addresses = [(NodeId(1), start_udp_proxy(address_rx).await)];
-        let limits = Limits {
-            handshake_deadline: TIMEOUT,
-            ..Limits::default()
-        };
+        let limits = Limits { handshake_deadline: TIMEOUT, ..Limits::default() };
         let client_identity = ca.issue(Role::Client).unwrap();
         let client = Client::connect(addresses.into(), &client_identity, limits, None).unwrap();
         let relay_then_fail = async {
             let mut packet = vec![0; 1 << 16];
             let (length, client_address) = relay.recv_from(&mut packet).await.unwrap();
             let killed_address = killed_node.local_address().unwrap();
-            relay
-                .send_to(&packet[..length], killed_address)
-                .await
-                .unwrap();
+            relay.send_to(&packet[..length], killed_address).await.unwrap();
             let length = relay.recv(&mut packet).await.unwrap();
-            relay
-                .send_to(&packet[..length], client_address)
-                .await
-                .unwrap();
+            relay.send_to(&packet[..length], client_address).await.unwrap();
             restarted_node.serve_groups(Box::new(String::new));
             address_tx.send_replace(restarted_node.local_address().unwrap());
         };

@@ -106,11 +106,7 @@ impl LeaderTracker {
         let has_other_leader = |(epoch, leader): &(Epoch, Option<NodeId>)| {
             *epoch > known_epoch && leader.is_some_and(|leader| leader != node)
         };
-        match leadership
-            .wait_for(has_other_leader)
-            .await
-            .map(|leadership| leadership.1)
-        {
+        match leadership.wait_for(has_other_leader).await.map(|leadership| leadership.1) {
             Ok(Some(leader)) => leader,
             _ => std::future::pending().await,
         }
@@ -333,14 +329,10 @@ impl Directory {
         if is_newer && !view.members.is_empty() {
             *membership_version = (view.epoch, view.index);
             for (node, addresses) in &view.members {
-                lock(&self.get_or_insert_node(*node).addresses)
-                    .learned
-                    .clone_from(addresses);
+                lock(&self.get_or_insert_node(*node).addresses).learned.clone_from(addresses);
             }
             let default_group = GroupId::default();
-            let uses_other_groups = lock(&self.leaders)
-                .keys()
-                .any(|group| *group != default_group);
+            let uses_other_groups = lock(&self.leaders).keys().any(|group| *group != default_group);
             let mut nodes = self.nodes.write().unwrap_or_else(PoisonError::into_inner);
             nodes.retain(|node, known_node| {
                 let addresses = lock(&known_node.addresses);
@@ -356,8 +348,7 @@ impl Directory {
         }
         drop(membership_version);
         if let Some(leader) = view.leader {
-            self.leader(GroupId::default())
-                .record_leader(view.epoch, leader);
+            self.leader(GroupId::default()).record_leader(view.epoch, leader);
         }
     }
 
@@ -388,9 +379,7 @@ impl Directory {
     pub(crate) fn next_node(&self, node: NodeId) -> NodeId {
         let nodes = self.nodes();
         let higher_node = nodes.keys().copied().find(|other| *other > node);
-        higher_node
-            .or_else(|| nodes.keys().copied().next())
-            .unwrap_or(node)
+        higher_node.or_else(|| nodes.keys().copied().next()).unwrap_or(node)
     }
 }
 
@@ -404,11 +393,7 @@ mod tests {
     #[test]
     fn a_leader_that_does_not_own_the_ballot_is_ignored() {
         let tracker = LeaderTracker::default();
-        let epoch = Epoch::from(Ballot {
-            round: 4,
-            node: NodeId(2),
-            boot: Boot(1),
-        });
+        let epoch = Epoch::from(Ballot { round: 4, node: NodeId(2), boot: Boot(1) });
         tracker.record_leader(epoch, NodeId(1));
         assert_eq!(*tracker.leadership.borrow(), (Epoch::ZERO, None));
         tracker.record_leader(epoch, NodeId(2));
@@ -423,10 +408,7 @@ mod tests {
         tracker.record_leader(Epoch::of_term(4), node);
         tracker.on_redirect(node, NodeId(1), Epoch::of_term(3));
         tracker.on_redirect(node, node, Epoch::of_term(4));
-        assert_eq!(
-            *tracker.leadership.borrow(),
-            (Epoch::of_term(4), Some(node))
-        );
+        assert_eq!(*tracker.leadership.borrow(), (Epoch::of_term(4), Some(node)));
         tracker.on_redirect(node, NodeId(1), Epoch::of_term(4));
         assert_eq!(*tracker.leadership.borrow(), (Epoch::of_term(4), None));
     }
@@ -455,10 +437,7 @@ mod tests {
             epoch: Epoch::of_term(term),
             leader: leader.map(NodeId),
             index: Index(index),
-            members: members
-                .iter()
-                .map(|node| (NodeId(*node), vec![host(100 + node)]))
-                .collect(),
+            members: members.iter().map(|node| (NodeId(*node), vec![host(100 + node)])).collect(),
         }
     }
 
@@ -479,10 +458,7 @@ mod tests {
         let directory = directory_with_initial_members();
         directory.apply_view(view(1, Some(4), 9, &[2, 4]));
         assert_eq!(preferred(&directory), Some(NodeId(4)));
-        assert_eq!(
-            directory.node(NodeId(4)).unwrap().hosts(),
-            Ok(vec![host(104)])
-        );
+        assert_eq!(directory.node(NodeId(4)).unwrap().hosts(), Ok(vec![host(104)]));
         let node_2 = directory.node(NodeId(2)).unwrap();
         assert_eq!(node_2.hosts(), Ok(vec![host(2), host(102)]));
         // The application may know better than the group.
@@ -518,10 +494,7 @@ mod tests {
         directory.apply_view(view(7, Some(4), 9, &[2, 4]));
         directory.apply_view(view(3, Some(2), 0, &[1, 2, 3]));
         assert_eq!(preferred(&directory), Some(NodeId(4)));
-        assert_eq!(
-            directory.node(NodeId(4)).unwrap().hosts(),
-            Ok(vec![host(104)])
-        );
+        assert_eq!(directory.node(NodeId(4)).unwrap().hosts(), Ok(vec![host(104)]));
         // A node that campaigns in isolation has the highest epoch but no followers.
         directory.apply_view(view(50, None, 9, &[2, 4]));
         directory.apply_view(view(8, Some(2), 9, &[2, 4]));

@@ -78,8 +78,7 @@ impl Monitor {
 
     fn set(&self, new_state: Liveness) {
         self.cached_state.store(new_state as u8, Relaxed);
-        self.state
-            .send_if_modified(|state| std::mem::replace(state, new_state) != new_state);
+        self.state.send_if_modified(|state| std::mem::replace(state, new_state) != new_state);
     }
 
     /// Counts received packets, and probes the node when there are none. An idle connection costs

@@ -98,10 +98,7 @@ impl Client {
             inner: Arc::clone(&self.inner),
             group,
             leader: self.directory().leader(group),
-            nearest: self
-                .nearest
-                .as_ref()
-                .map(|nearest| Arc::new(NearestNode::new(nearest.node))),
+            nearest: self.nearest.as_ref().map(|nearest| Arc::new(NearestNode::new(nearest.node))),
         }
     }
 
@@ -118,10 +115,7 @@ impl Client {
     /// [Queries](Self::read) stay at a follower that redirects only commands.
     #[must_use]
     pub fn near(&self, node: NodeId) -> Self {
-        Self {
-            nearest: Some(Arc::new(NearestNode::new(node))),
-            ..self.clone()
-        }
+        Self { nearest: Some(Arc::new(NearestNode::new(node))), ..self.clone() }
     }
 
     /// The node to which this client currently sends commands. `None` if it knows no node.
@@ -156,10 +150,7 @@ impl Client {
         }
         Ok(move |id| match build_request(id) {
             request if is_default_group => request,
-            request => ClientRequest::Of {
-                group,
-                request: call::NestedRequest(Box::new(request)),
-            },
+            request => ClientRequest::Of { group, request: call::NestedRequest(Box::new(request)) },
         })
     }
 
@@ -189,10 +180,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<Answer, CallError> {
         let request = LeaderRequest::Call(client, sequence, body);
-        into_answer(
-            self.send(node, timeout, |id| request.into_request(id))
-                .await?,
-        )
+        into_answer(self.send(node, timeout, |id| request.into_request(id)).await?)
     }
 
     /// Sends a query to one node, without retrying. A query is a body for which the service's
@@ -210,8 +198,7 @@ impl Client {
     ) -> Result<Answer, CallError> {
         // Any client ID works, and any sequence number except 0, which opens a session.
         let (client, sequence) = (ClientId(0), Sequence(1));
-        self.call_at(node, client, sequence, query.into(), timeout)
-            .await
+        self.call_at(node, client, sequence, query.into(), timeout).await
     }
 
     /// Sends a call to the leader. Follows redirects, and tries the next node as long as the call
@@ -274,10 +261,7 @@ impl Client {
     /// # Errors
     /// If no response arrives.
     pub async fn inspect(&self, node: NodeId, timeout: Duration) -> Result<String, CallError> {
-        into_text(
-            self.send(node, timeout, |id| ClientRequest::Inspect { id })
-                .await?,
-        )
+        into_text(self.send(node, timeout, |id| ClientRequest::Inspect { id }).await?)
     }
 
     /// Changes the node's emulated links; see
@@ -292,11 +276,8 @@ impl Client {
         timeout: Duration,
     ) -> Result<(), CallError> {
         let command = command.to_owned();
-        into_text(
-            self.send(node, timeout, |id| ClientRequest::Link { id, command })
-                .await?,
-        )
-        .map(|_| ())
+        into_text(self.send(node, timeout, |id| ClientRequest::Link { id, command }).await?)
+            .map(|_| ())
     }
 
     /// Asks one node to change the membership or the leader, without retrying. Requires an operator
@@ -311,10 +292,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<Answer, CallError> {
         let request = LeaderRequest::Manage(request);
-        into_answer(
-            self.send(node, timeout, |id| request.into_request(id))
-                .await?,
-        )
+        into_answer(self.send(node, timeout, |id| request.into_request(id)).await?)
     }
 
     /// The node after `node` in ID order, wrapping around.
@@ -359,19 +337,14 @@ impl Client {
         let connection = self.inner.connector.connect(node, deadline).await?;
         let response =
             connection.send(self.address_to_group(&connection, node, build_request)?)?;
-        timeout_at(deadline, response)
-            .await
-            .unwrap_or(Err(CallError::Timeout))
+        timeout_at(deadline, response).await.unwrap_or(Err(CallError::Timeout))
     }
 }
 
 /// Routes requests to the leader. Requires an operator certificate.
 impl Management for Client {
     async fn manage(&self, request: Manage, timeout: Duration) -> Answer {
-        match self
-            .route(timeout, LeaderRequest::Manage(request), ResendPolicy::Never)
-            .await
-        {
+        match self.route(timeout, LeaderRequest::Manage(request), ResendPolicy::Never).await {
             Ok(response) => response,
             Err(error) if error.is_unknown() => Answer::Unknown,
             Err(CallError::Denied(_)) => Answer::Refused(Refusal::Unmanaged),
@@ -389,9 +362,7 @@ fn into_answer(response: ClientResponse) -> Result<Answer, CallError> {
             Err(CallError::AnswerTooLong { size, limit })
         }
         ClientResponse::Denied { why, .. } => Err(CallError::Denied(why)),
-        _ => Err(CallError::Denied(
-            "the node sent an unexpected response".into(),
-        )),
+        _ => Err(CallError::Denied("the node sent an unexpected response".into())),
     }
 }
 
@@ -403,8 +374,6 @@ fn into_text(response: ClientResponse) -> Result<String, CallError> {
             Err(CallError::AnswerTooLong { size, limit })
         }
         ClientResponse::Denied { why, .. } => Err(CallError::Denied(why)),
-        _ => Err(CallError::Denied(
-            "the node sent an unexpected response".into(),
-        )),
+        _ => Err(CallError::Denied("the node sent an unexpected response".into())),
     }
 }

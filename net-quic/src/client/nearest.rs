@@ -23,11 +23,7 @@ pub(super) struct NearestNode {
 
 impl NearestNode {
     pub(super) fn new(node: NodeId) -> Self {
-        Self {
-            node,
-            queries: Preference::default(),
-            commands: Preference::default(),
-        }
+        Self { node, queries: Preference::default(), commands: Preference::default() }
     }
 
     /// Records that the node cannot serve at present.
@@ -96,8 +92,6 @@ impl Preference {
     }
 
     pub(super) fn on_redirect(&self) {
-        self.lock()
-            .get_or_insert_with(Suspension::new)
-            .was_redirected = true;
+        self.lock().get_or_insert_with(Suspension::new).was_redirected = true;
     }
 }

@@ -53,16 +53,10 @@ pub(super) enum LeaderRequest {
 impl LeaderRequest {
     pub(super) fn into_request(self, id: u64) -> ClientRequest {
         match self {
-            Self::Call(client, sequence, body) => ClientRequest::Call {
-                id,
-                client,
-                sequence,
-                body,
-            },
-            Self::Manage(operation) => ClientRequest::Manage {
-                id,
-                what: operation,
-            },
+            Self::Call(client, sequence, body) => {
+                ClientRequest::Call { id, client, sequence, body }
+            }
+            Self::Manage(operation) => ClientRequest::Manage { id, what: operation },
         }
     }
 }
@@ -95,9 +89,7 @@ impl RedirectHistory {
             return hint;
         }
         self.followed_redirects.clear();
-        *self
-            .last_detour
-            .insert(directory.next_node(self.last_detour.unwrap_or(target)))
+        *self.last_detour.insert(directory.next_node(self.last_detour.unwrap_or(target)))
     }
 }
 
@@ -226,9 +218,7 @@ impl Client {
                     // a replica.
                     Refusal::NotLeader(None)
                         if target != preferred_node
-                            && self
-                                .usable_connection(preferred_node, resend_policy)
-                                .is_some() =>
+                            && self.usable_connection(preferred_node, resend_policy).is_some() =>
                     {
                         leader_tracker.prefer(preferred_node);
                         preferred_node
@@ -315,10 +305,7 @@ impl Client {
 
     /// The preference for `node`, if it is the nearest.
     fn preference(&self, node: NodeId, policy: ResendPolicy) -> Option<&Preference> {
-        let nearest = self
-            .nearest
-            .as_ref()
-            .filter(|nearest| nearest.node == node)?;
+        let nearest = self.nearest.as_ref().filter(|nearest| nearest.node == node)?;
         Some(match policy {
             ResendPolicy::Query => &nearest.queries,
             ResendPolicy::Never | ResendPolicy::Once => &nearest.commands,
@@ -326,11 +313,7 @@ impl Client {
     }
 
     fn suspend_nearest(&self, failed_node: NodeId) {
-        if let Some(nearest) = self
-            .nearest
-            .as_ref()
-            .filter(|nearest| nearest.node == failed_node)
-        {
+        if let Some(nearest) = self.nearest.as_ref().filter(|nearest| nearest.node == failed_node) {
             nearest.on_failure();
         }
     }
@@ -346,8 +329,7 @@ impl Client {
         node: NodeId,
         policy: ResendPolicy,
     ) -> Option<Arc<ClientConnection>> {
-        self.connection(node)
-            .filter(|connection| !self.should_avoid(node, connection, policy))
+        self.connection(node).filter(|connection| !self.should_avoid(node, connection, policy))
     }
 
     /// Returns a connection to `preferred_node`, or to a later node if `preferred_node` is unresponsive. Any node
@@ -371,12 +353,10 @@ impl Client {
                 let connection = connector.connect(node, deadline).await?;
                 Ok((node, connection))
             });
-            first_connection
-                .await
-                .map_err(|mut failures| match failures.len() {
-                    0 => CallError::UnknownNode(preferred_node),
-                    _ => failures.swap_remove(0),
-                })
+            first_connection.await.map_err(|mut failures| match failures.len() {
+                0 => CallError::UnknownNode(preferred_node),
+                _ => failures.swap_remove(0),
+            })
         })
     }
 
@@ -507,10 +487,8 @@ impl Client {
         call_connection: &ClientConnection,
         deadline: Instant,
     ) -> Infallible {
-        let mut other_nodes: Vec<_> = self
-            .nodes()
-            .filter(|other_node| *other_node != node)
-            .collect();
+        let mut other_nodes: Vec<_> =
+            self.nodes().filter(|other_node| *other_node != node).collect();
         other_nodes.sort_by_key(|other_node| (*other_node < node, *other_node));
         let has_stable_witness = AtomicBool::new(false);
         let maintain_witness = async |other_node| {
@@ -524,10 +502,7 @@ impl Client {
                 self.query_leader(&connection, other_node);
                 // Hold the connection until it is lost: a replaced connection closes when no call
                 // holds it.
-                if timeout(STABLE_CONNECTION_AGE, connection.wait_closed())
-                    .await
-                    .is_err()
-                {
+                if timeout(STABLE_CONNECTION_AGE, connection.wait_closed()).await.is_err() {
                     has_stable_witness.store(true, Relaxed);
                     connection.wait_closed().await;
                     backoff = RETRY_DELAY;

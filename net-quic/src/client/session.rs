@@ -77,10 +77,7 @@ impl SessionOptions {
     /// Default options with the given total timeout.
     #[must_use]
     pub const fn new(timeout: Duration) -> Self {
-        Self {
-            timeout,
-            attempt: None,
-        }
+        Self { timeout, attempt: None }
     }
 
     /// Sets the timeout of one attempt.
@@ -196,8 +193,7 @@ impl Client {
         query: impl Into<Bytes>,
         timeout: Duration,
     ) -> Result<Bytes, SessionError> {
-        self.read_with(query.into(), SessionOptions::new(timeout))
-            .await
+        self.read_with(query.into(), SessionOptions::new(timeout)).await
     }
 
     pub(crate) async fn read_with(
@@ -291,9 +287,7 @@ impl Session {
             return Err(SessionError::Refused(Refusal::SessionExpired));
         }
         let sequence = Sequence(self.next_sequence - 1);
-        let result = self
-            .send_with_retries(sequence, body, deadline, &mut outcome_unknown)
-            .await;
+        let result = self.send_with_retries(sequence, body, deadline, &mut outcome_unknown).await;
         let is_done = matches!(result, Ok(_) | Err(SessionError::AnswerTooLong { .. }));
         self.outcome_unknown = outcome_unknown || (is_done && !self.deduplicates);
         self.has_expired |= matches!(result, Err(SessionError::Refused(Refusal::SessionExpired)));
@@ -339,9 +333,7 @@ impl Session {
             } else {
                 let round_trip_allowance = self.client.round_trip() * ATTEMPT_ROUND_TRIPS;
                 time_remaining.min(
-                    attempt_timeout
-                        .max(round_trip_allowance)
-                        .saturating_mul(timeout_multiplier),
+                    attempt_timeout.max(round_trip_allowance).saturating_mul(timeout_multiplier),
                 )
             };
             let mut retry_delay = RETRY_DELAY;

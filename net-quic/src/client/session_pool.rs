@@ -44,11 +44,7 @@ impl Client {
     /// Like `session_pool`, with explicit options.
     #[must_use]
     pub fn session_pool_with(&self, options: SessionOptions) -> SessionPool {
-        SessionPool {
-            client: self.clone(),
-            options,
-            idle_sessions: Arc::default(),
-        }
+        SessionPool { client: self.clone(), options, idle_sessions: Arc::default() }
     }
 }
 
@@ -118,10 +114,7 @@ impl SessionPool {
             Some(session) => session,
             None => self.open(deadline).await?,
         };
-        Ok(PooledSession {
-            session: Some(session),
-            pool: self.clone(),
-        })
+        Ok(PooledSession { session: Some(session), pool: self.clone() })
     }
 
     async fn open(&self, deadline: Instant) -> Result<Session, SessionError> {
@@ -139,9 +132,7 @@ impl SessionPool {
     }
 
     fn idle_sessions(&self) -> std::sync::MutexGuard<'_, Vec<Session>> {
-        self.idle_sessions
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.idle_sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -195,9 +186,7 @@ impl PooledSession {
     }
 
     const fn session_mut(&mut self) -> &mut Session {
-        self.session
-            .as_mut()
-            .expect("only `drop` takes the session")
+        self.session.as_mut().expect("only `drop` takes the session")
     }
 }
 
@@ -206,11 +195,9 @@ impl Drop for PooledSession {
         let session = self.session.take();
         // Discard an expired session.
         let reusable_session = session.filter(|session| !session.has_expired);
-        self.pool
-            .idle_sessions()
-            .extend(reusable_session.map(|mut session| {
-                session.is_new = true;
-                session
-            }));
+        self.pool.idle_sessions().extend(reusable_session.map(|mut session| {
+            session.is_new = true;
+            session
+        }));
     }
 }

@@ -83,15 +83,8 @@ impl Client {
         connector.socket(is_v6)?;
         let group = GroupId::default();
         let leader = connector.directory.leader(group);
-        let inner = Inner {
-            connector: Arc::new(connector),
-        };
-        Ok(Self {
-            inner: Arc::new(inner),
-            group,
-            leader,
-            nearest: None,
-        })
+        let inner = Inner { connector: Arc::new(connector) };
+        Ok(Self { inner: Arc::new(inner), group, leader, nearest: None })
     }
 
     /// Returns a watch on the certificate's expiry, and the connector through which it can be

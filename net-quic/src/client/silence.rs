@@ -44,10 +44,7 @@ impl Client {
     ) -> BoxFuture<'a, NodeId> {
         Box::pin(async move {
             loop {
-                connection
-                    .liveness
-                    .wait_for(|state| state >= Liveness::Suspect)
-                    .await;
+                connection.liveness.wait_for(|state| state >= Liveness::Suspect).await;
                 if self.is_only_server(node, policy) {
                     let next_leader = self.leader.wait_for_other_leader(node, self.leader.epoch());
                     let _ = timeout(SILENCE_PERIOD_MIN, next_leader).await;
@@ -69,19 +66,14 @@ impl Client {
     async fn wait_for_responsive_node(&self, node: NodeId) -> NodeId {
         let mut other_connections = Vec::new();
         for other_node in self.nodes().filter(|other_node| *other_node != node) {
-            other_connections.extend(
-                self.connection(other_node)
-                    .map(|connection| (other_node, connection)),
-            );
+            other_connections
+                .extend(self.connection(other_node).map(|connection| (other_node, connection)));
         }
         other_connections.sort_by_cached_key(|(_, connection)| connection.round_trip());
         let mut responses = FuturesUnordered::new();
         for (other_node, connection) in other_connections {
             responses.push(async move {
-                connection
-                    .liveness
-                    .wait_for(|state| state == Liveness::Responsive)
-                    .await;
+                connection.liveness.wait_for(|state| state == Liveness::Responsive).await;
                 other_node
             });
         }

@@ -53,10 +53,7 @@ pub enum TransactionError {
     /// [`Unknown`](Self::Unknown) may have committed, or may still be running and hold the locks
     /// that aborted this one. The reason distinguishes these cases if participants give a distinct
     /// reason for duplicate work.
-    #[error(
-        "transaction {transaction} was aborted: {}",
-        String::from_utf8_lossy(reason)
-    )]
+    #[error("transaction {transaction} was aborted: {}", String::from_utf8_lossy(reason))]
     Aborted {
         /// The attempt.
         transaction: Transaction,
@@ -157,26 +154,20 @@ impl Transactions {
         work: impl IntoIterator<Item = (NodeId, W)>,
     ) -> Result<Transaction, TransactionError> {
         let work = work.into_iter().map(|(node, work)| (node, work.into()));
-        let request = Ask::Begin {
-            work: work.collect(),
-        };
+        let request = Ask::Begin { work: work.collect() };
         match self.send(self.coordinator, &request).await? {
             Answer::Done(encoded_response) => match Told::decode(encoded_response) {
                 Ok(Told::Committed { transaction }) => Ok(transaction),
-                Ok(Told::Aborted {
-                    transaction,
-                    reason,
-                }) => Err(TransactionError::Aborted {
-                    transaction,
-                    reason,
-                }),
+                Ok(Told::Aborted { transaction, reason }) => {
+                    Err(TransactionError::Aborted { transaction, reason })
+                }
                 _ => Err(TransactionError::Unknown(unexpected_response())),
             },
             Answer::Refused(Refusal::Malformed) => Err(TransactionError::Participants),
             Answer::Refused(refusal) => Err(TransactionError::Refused(refusal)),
-            Answer::Unknown => Err(TransactionError::Unknown(
-                self.disconnect_error(self.coordinator),
-            )),
+            Answer::Unknown => {
+                Err(TransactionError::Unknown(self.disconnect_error(self.coordinator)))
+            }
         }
     }
 
@@ -233,10 +224,7 @@ impl Transactions {
         transaction: Transaction,
         outcome: Outcome,
     ) -> Result<(), CallError> {
-        let request = Ask::DecideByHand {
-            transaction,
-            outcome,
-        };
+        let request = Ask::DecideByHand { transaction, outcome };
         self.notify(participant, &request).await
     }
 

@@ -85,10 +85,7 @@ impl Client {
     /// Like `typed`, with explicit options. Feature `typed`.
     #[must_use]
     pub fn typed_with<T: IndexedApplication>(&self, options: SessionOptions) -> TypedClient<T> {
-        TypedClient {
-            sessions: self.session_pool_with(options),
-            application: PhantomData,
-        }
+        TypedClient { sessions: self.session_pool_with(options), application: PhantomData }
     }
 }
 
@@ -158,10 +155,7 @@ impl<T: IndexedApplication> TypedSession<T> {
     /// # Errors
     /// [`TypedCallError`].
     pub async fn repeat(&mut self) -> Result<T::Reply, TypedCallError> {
-        let body = self
-            .last_command
-            .clone()
-            .ok_or(TypedCallError::NothingToRepeat)?;
+        let body = self.last_command.clone().ok_or(TypedCallError::NothingToRepeat)?;
         decode::<T>(self.session.repeat(body).await)
     }
 }
@@ -175,10 +169,7 @@ fn decode<T: IndexedApplication>(
 // Deriving these would require the same traits of `T`.
 impl<T> Clone for TypedClient<T> {
     fn clone(&self) -> Self {
-        Self {
-            sessions: self.sessions.clone(),
-            application: PhantomData,
-        }
+        Self { sessions: self.sessions.clone(), application: PhantomData }
     }
 }
 

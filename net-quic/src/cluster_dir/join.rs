@@ -103,15 +103,11 @@ fn catch_up_progress<A: LogProtocol>(node: &ReplicaNode<A>) -> (u64, u64, Option
 /// Whether a node's data directory exists. One that is merely unavailable is an error, because it
 /// must not be replaced by a blank one.
 fn has_disk(data_dir: &Path) -> Result<bool, JoinError> {
-    let exists = data_dir.try_exists().map_err(|source| JoinError::Io {
-        path: data_dir.to_owned(),
-        source,
-    })?;
+    let exists = data_dir
+        .try_exists()
+        .map_err(|source| JoinError::Io { path: data_dir.to_owned(), source })?;
     match fs::read_link(data_dir) {
-        Ok(target) if !exists => Err(JoinError::NotMounted {
-            link: data_dir.to_owned(),
-            target,
-        }),
+        Ok(target) if !exists => Err(JoinError::NotMounted { link: data_dir.to_owned(), target }),
         _ => Ok(exists),
     }
 }
@@ -123,14 +119,10 @@ fn format_atomically(
     format_dir: impl FnOnce(&Path) -> Result<DiskId, FormatError>,
 ) -> Result<(), JoinError> {
     let temp_path = atomic_rename::temporary_path(data_dir);
-    let create_result = format_dir(&temp_path)
-        .map_err(JoinError::from)
-        .and_then(|_| {
-            atomic_rename::rename_durably(&temp_path, data_dir).map_err(|source| JoinError::Io {
-                path: data_dir.to_owned(),
-                source,
-            })
-        });
+    let create_result = format_dir(&temp_path).map_err(JoinError::from).and_then(|_| {
+        atomic_rename::rename_durably(&temp_path, data_dir)
+            .map_err(|source| JoinError::Io { path: data_dir.to_owned(), source })
+    });
     if create_result.is_err() {
         let _ = fs::remove_dir_all(&temp_path);
     }
@@ -205,9 +197,7 @@ impl ClusterDir {
             })?;
         }
         (settings.joins, settings.listen) = (Joins::New, Some(address));
-        let replica = self
-            .start_with(settings, self.log_limits(), machine)
-            .await?;
+        let replica = self.start_with(settings, self.log_limits(), machine).await?;
         if self.joined_address(node) == Some(address) && !self.has_unrecorded_address(node) {
             return Ok(replica);
         }
@@ -223,10 +213,8 @@ impl ClusterDir {
                     tracing::warn!("{}: {error}", joined_file.display());
                     Ok(())
                 }
-                write_result => write_result.map_err(|source| JoinError::Io {
-                    path: joined_file.clone(),
-                    source,
-                }),
+                write_result => write_result
+                    .map_err(|source| JoinError::Io { path: joined_file.clone(), source }),
             }
         });
         if let Err(error) = record_result {
@@ -292,10 +280,9 @@ impl ClusterDir {
     ) -> bool {
         let (node, address) = (replica.id(), replica.address());
         let announcement = tokio::time::timeout(timeout, self.announce_address(replica));
-        let announce_result = announcement.await.unwrap_or(Err(JoinError::Manage {
-            node,
-            source: ManageError::Unknown,
-        }));
+        let announce_result = announcement
+            .await
+            .unwrap_or(Err(JoinError::Manage { node, source: ManageError::Unknown }));
         if let Err(error) = &announce_result {
             tracing::warn!(
                 "node {node} has moved to {address}, but the group's log could not be updated \
@@ -323,8 +310,7 @@ impl ClusterDir {
         };
         // Keep a host name that an operator has set, because it can resolve to the new address.
         if recorded_host.is_some_and(|host| {
-            host.socket()
-                .is_none_or(|member_address| member_address == address)
+            host.socket().is_none_or(|member_address| member_address == address)
         }) {
             return Ok(());
         }
@@ -333,10 +319,8 @@ impl ClusterDir {
         operator.set_address(node, address);
         let host =
             HostAddress::try_from(address).map_err(|source| JoinError::Address { node, source })?;
-        let (change, options) = (
-            Change::Move(node, host),
-            ChangeOptions::default().with_timeout(ATTEMPT_TIMEOUT),
-        );
+        let (change, options) =
+            (Change::Move(node, host), ChangeOptions::default().with_timeout(ATTEMPT_TIMEOUT));
         loop {
             let move_result = operator.ensure(&change, &options).await;
             match move_result.map_err(|error| error.response) {
@@ -398,10 +382,7 @@ mod tests {
                 source: io::ErrorKind::StorageFull.into(),
             })
         });
-        assert!(
-            matches!(disk_full_result, Err(JoinError::Format(_))),
-            "{disk_full_result:?}"
-        );
+        assert!(matches!(disk_full_result, Err(JoinError::Format(_))), "{disk_full_result:?}");
         assert!(!data_dir.exists());
         format_atomically(&data_dir, |dir| node::init(dir, ClusterId(7), NodeId(4))).unwrap();
         assert_eq!(fs::read_dir(dir).unwrap().count(), 1);

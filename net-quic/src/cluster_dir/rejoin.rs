@@ -44,17 +44,13 @@ impl ClusterDir {
     ) -> Result<T, ReplaceError> {
         let operator = self.operator()?;
         let replacement = DiskReplacement::prepare(&operator, node, options).await?;
-        let (data_dir, groups, protocol_options) = (
-            self.data(node),
-            options.target_groups(&operator),
-            protocol_options.clone(),
-        );
+        let (data_dir, groups, protocol_options) =
+            (self.data(node), options.target_groups(&operator), protocol_options.clone());
         let verification = blocking(move || {
             let directory = OfflineDirectory::resolve(&data_dir)?;
             let _lock = directory.lock()?;
-            let intact_disk = directory
-                .verify::<A>(&groups, &protocol_options)
-                .unwrap_or_else(|error| {
+            let intact_disk =
+                directory.verify::<A>(&groups, &protocol_options).unwrap_or_else(|error| {
                     tracing::warn!("replacing the data directory: {}", explain(&error));
                     None
                 });
@@ -62,19 +58,13 @@ impl ClusterDir {
         });
         let (directory, intact_disk) = verification.await?;
         if !intact_disk.is_some_and(|intact_disk| replacement.is_admitted(&intact_disk)) {
-            let configured_address = self
-                .contacts
-                .get(&node)
-                .or(self.addresses.get(&node))
-                .copied();
+            let configured_address =
+                self.contacts.get(&node).or(self.addresses.get(&node)).copied();
             let to_host_address = |address| HostAddress::try_from(address).ok();
-            let address = configured_address
-                .and_then(to_host_address)
-                .or_else(|| replacement.address());
+            let address =
+                configured_address.and_then(to_host_address).or_else(|| replacement.address());
             let address = address.or_else(|| to_host_address(self.joined_address(node)?));
-            replacement
-                .readmit(&directory, &address.ok_or(ReplaceError::NoAddress(node))?)
-                .await?;
+            replacement.readmit(&directory, &address.ok_or(ReplaceError::NoAddress(node))?).await?;
         }
         let running_node = start.await?;
         operator.ensure(&Change::Promote(node), options).await?;

@@ -67,10 +67,7 @@ pub(super) async fn watch<T>(
     let files = [cluster.identity_paths(role).0, cluster.dir.join("ca.pem")];
     let read_certificate_files = move || -> Result<_, NetError> {
         let [certificate_file, ca_file] = &files;
-        Ok([
-            identity::read_certificates(certificate_file)?,
-            identity::read_certificates(ca_file)?,
-        ])
+        Ok([identity::read_certificates(certificate_file)?, identity::read_certificates(ca_file)?])
     };
     let mut previous_certificates = blocking(read_certificate_files).await.ok();
     let mut crls_first_seen = SortedMap::new();
@@ -107,18 +104,14 @@ pub(super) async fn watch<T>(
         };
         let reload_attempt = async {
             let (loaded_identity, crl_error) = load_result?;
-            let current_certificates = [
-                loaded_identity.chain().to_vec(),
-                loaded_identity.trust().to_vec(),
-            ];
+            let current_certificates =
+                [loaded_identity.chain().to_vec(), loaded_identity.trust().to_vec()];
             // A certificate from another CA or for another key may expire sooner than the current
             // one.
             let certificates_changed =
-                previous_certificates
-                    .as_ref()
-                    .is_some_and(|previous_certificates| {
-                        *previous_certificates != current_certificates
-                    });
+                previous_certificates.as_ref().is_some_and(|previous_certificates| {
+                    *previous_certificates != current_certificates
+                });
             let expires_later = loaded_identity.name().not_after > not_after;
             let (loaded_identity, has_new_crl) =
                 merge_crls(loaded_identity, current_crls(&owner), &mut crls_first_seen);
@@ -240,9 +233,7 @@ impl ClusterDir {
         if has_other_issuer && !expires_within(certificate_file, OLD_CA_RENEWAL_LEAD_TIME)? {
             return Ok(());
         }
-        authority
-            .renew(certificate_file, key_file, VALIDITY)
-            .map(drop)
+        authority.renew(certificate_file, key_file, VALIDITY).map(drop)
     }
 
     /// Renews every certificate in this directory whose key is here, keeping the keys. For a
@@ -254,11 +245,7 @@ impl ClusterDir {
     /// other certificates are still renewed.
     pub fn renew(&self) -> Result<Vec<Name>, NetError> {
         let authority = ClusterCa::load(&self.dir)?;
-        let read_error = |source| NetError::File {
-            what: "read",
-            file: self.dir.clone(),
-            source,
-        };
+        let read_error = |source| NetError::File { what: "read", file: self.dir.clone(), source };
         let entries = fs::read_dir(&self.dir).map_err(read_error)?;
         let mut files = entries
             .map(|entry| Ok(entry?.path()))
@@ -342,10 +329,7 @@ mod tests {
         };
         // The program has been given a list from elsewhere.
         let operator_crl = revoke(Role::Operator);
-        let initial_identity = cluster
-            .identity(role)
-            .unwrap()
-            .revoking(vec![operator_crl.clone()]);
+        let initial_identity = cluster.identity(role).unwrap().revoking(vec![operator_crl.clone()]);
         let (_expiry_tx, expiry_rx) = watch::channel(initial_identity.name().not_after);
         let owner = Arc::new(Mutex::new(initial_identity));
         tokio::spawn(watch(
@@ -372,11 +356,7 @@ mod tests {
 
         // Like `cargo xtask certs DIR --replace client`, in the directory that all processes use.
         let (client_crl, replaced_at) = (revoke(role), Instant::now());
-        fs::write(
-            dir.join("revoked.pem"),
-            identity::encode_pem("X509 CRL", &client_crl),
-        )
-        .unwrap();
+        fs::write(dir.join("revoked.pem"), identity::encode_pem("X509 CRL", &client_crl)).unwrap();
         let new_identity = authority.issue(role).unwrap();
         new_identity.save(&certificate, &key).unwrap();
         wait_until(&|active_identity| active_identity.chain() == new_identity.chain()).await;
@@ -397,9 +377,8 @@ mod tests {
         let cluster_id = Name::of(authority.certificate()).unwrap().cluster;
         let other_ca = ClusterCa::generate(cluster_id).unwrap();
         let ca_bundle = [authority.certificate(), other_ca.certificate()];
-        let ca_bundle: String = ca_bundle
-            .map(|der| identity::encode_pem("CERTIFICATE", der))
-            .concat();
+        let ca_bundle: String =
+            ca_bundle.map(|der| identity::encode_pem("CERTIFICATE", der)).concat();
         fs::write(dir.join("ca.pem"), ca_bundle).unwrap();
         wait_until(&|active_identity| active_identity.trust().len() == 2).await;
 

@@ -46,11 +46,7 @@ pub struct ChangeOptions<'a> {
 
 impl Default for ChangeOptions<'_> {
     fn default() -> Self {
-        Self {
-            groups: Vec::new(),
-            timeout: Duration::from_secs(30),
-            progress: &|_| {},
-        }
+        Self { groups: Vec::new(), timeout: Duration::from_secs(30), progress: &|_| {} }
     }
 }
 
@@ -143,9 +139,8 @@ impl Client {
             return Ok(outcome);
         };
         // Only now, so that all groups catch up concurrently.
-        let mut promotion_outcome = Change::Promote(member.node)
-            .ensure_in_all_groups(self, options)
-            .await?;
+        let mut promotion_outcome =
+            Change::Promote(member.node).ensure_in_all_groups(self, options).await?;
         promotion_outcome.is_new |= outcome.is_new;
         Ok(promotion_outcome)
     }
@@ -164,9 +159,8 @@ impl Change {
         let (mut index, mut is_new) = (Index::ZERO, false);
         for (groups_done, group) in options.target_groups(client).into_iter().enumerate() {
             (options.progress)(groups_done);
-            let group_outcome = self
-                .ensure_in_group(client, group, options.timeout, &mut survey)
-                .await?;
+            let group_outcome =
+                self.ensure_in_group(client, group, options.timeout, &mut survey).await?;
             (index, is_new) = (group_outcome.index, is_new || group_outcome.is_new);
         }
         Ok(ChangeOutcome { index, is_new })
@@ -180,13 +174,7 @@ impl Change {
         survey: &mut Survey,
     ) -> Result<ChangeOutcome, ChangeError> {
         let success = |index, is_new| Ok(ChangeOutcome { index, is_new });
-        let failure = |response, obstacle| {
-            Err(ChangeError {
-                group,
-                response,
-                obstacle,
-            })
-        };
+        let failure = |response, obstacle| Err(ChangeError { group, response, obstacle });
         // The leader would repeat a readmission, and so demote a voter.
         if matches!(self, Self::Readmit(_))
             && let Some(membership) = survey.fetch_membership(client, group).await
@@ -263,9 +251,8 @@ impl Change {
         let started_at = Instant::now();
         while started_at.elapsed() < timeout {
             sleep(RETRY_DELAY).await;
-            if let Some(membership) = fetch_membership()
-                .await
-                .filter(|membership| self.is_reflected_in(membership))
+            if let Some(membership) =
+                fetch_membership().await.filter(|membership| self.is_reflected_in(membership))
             {
                 return Ok(membership.index);
             }
@@ -280,10 +267,9 @@ impl Change {
                 let member_info = membership.members.get(&member.node);
                 member_info.is_some_and(|member_info| member_info.disk == Some(member.disk))
             }
-            Self::Promote(node) => membership
-                .members
-                .get(node)
-                .is_some_and(|member_info| member_info.is_voter),
+            Self::Promote(node) => {
+                membership.members.get(node).is_some_and(|member_info| member_info.is_voter)
+            }
             Self::Remove(node) => !membership.members.contains_key(node),
             Self::Move(node, address) => {
                 let member_info = membership.members.get(node);
@@ -304,11 +290,8 @@ impl Change {
             Self::Readmit(member) => (member.node, false),
             Self::Promote(node) | Self::Remove(node) | Self::Move(node, _) => (*node, false),
         };
-        let voter_count = membership
-            .members
-            .values()
-            .filter(|member_info| member_info.is_voter)
-            .count();
+        let voter_count =
+            membership.members.values().filter(|member_info| member_info.is_voter).count();
         match membership.members.get(&node) {
             Some(_) if self.promotes_lost_disk(membership) => Some(Obstacle::NotReadmitted(node)),
             Some(_) if is_addition => Some(Obstacle::IdInUse(node)),
@@ -383,20 +366,14 @@ mod tests {
         assert!(is_made(move_to(4701)) && !is_made(move_to(4702)));
         // The group still lists the lost disk.
         assert!(!is_made(Change::Readmit(member(1, 7))));
-        assert!(
-            newest_membership([&json!({})]).is_none(),
-            "not known is not empty"
-        );
+        assert!(newest_membership([&json!({})]).is_none(), "not known is not empty");
     }
 
     /// Regression: a repeated removal failed as impossible, and left the node in the later groups.
     #[tokio::test(start_paused = true)]
     async fn a_repeated_removal_waits_until_the_leader_no_longer_needs_the_node() {
         let status = |node: u16, outgoing: &[u16]| {
-            let outgoing: Vec<_> = outgoing
-                .iter()
-                .map(|node| json!({ "node": node }))
-                .collect();
+            let outgoing: Vec<_> = outgoing.iter().map(|node| json!({ "node": node })).collect();
             json!({ "node": node, "leader": 2, "members": {
                 "index": 9, "voters": [{ "node": 2 }, { "node": 3 }], "outgoing": outgoing,
             } })
@@ -405,22 +382,11 @@ mod tests {
         let (removal, one_second) = (Change::Remove(NodeId(1)), Duration::from_secs(1));
         assert!(removal.is_unfinished_removal(&membership_with(&[1]).expect("it has members")));
         let settles_at = Instant::now() + 3 * one_second / 2;
-        let fetch_membership = || async {
-            membership_with(if Instant::now() < settles_at {
-                &[1]
-            } else {
-                &[]
-            })
-        };
+        let fetch_membership =
+            || async { membership_with(if Instant::now() < settles_at { &[1] } else { &[] }) };
         let unknown_outcome = Err(ManageError::Unknown);
-        assert_eq!(
-            removal.await_removal(one_second, fetch_membership).await,
-            unknown_outcome
-        );
-        assert_eq!(
-            removal.await_removal(one_second, fetch_membership).await,
-            Ok(Index(9))
-        );
+        assert_eq!(removal.await_removal(one_second, fetch_membership).await, unknown_outcome);
+        assert_eq!(removal.await_removal(one_second, fetch_membership).await, Ok(Index(9)));
     }
 
     /// All of these fail as `Impossible`.
@@ -431,10 +397,7 @@ mod tests {
         } });
         let membership = newest_membership([&status]).expect("it has members");
         let diagnosis = |change: Change| change.obstacle(&membership).unwrap().to_string();
-        assert_eq!(
-            diagnosis(Change::Promote(NodeId(5))),
-            "node 5 is not a member"
-        );
+        assert_eq!(diagnosis(Change::Promote(NodeId(5))), "node 5 is not a member");
         assert_eq!(diagnosis(Change::Remove(NodeId(1))), "only node 1 votes");
         // A `--rejoin` that was interrupted before it reached this group.
         let other_members =

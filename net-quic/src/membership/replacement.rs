@@ -122,19 +122,15 @@ impl<'a> DiskReplacement<'a> {
         node: NodeId,
         options: &'a ChangeOptions<'a>,
     ) -> Result<Self, ReplaceError> {
-        let (groups, deadline) = (
-            options.target_groups(operator),
-            deadline::from_now(options.timeout),
-        );
+        let (groups, deadline) =
+            (options.target_groups(operator), deadline::from_now(options.timeout));
         let (mut survey, mut memberships) = (Survey::without(node), BTreeMap::new());
         let has_leader =
             |candidate: &Membership| candidate.leaders.iter().any(|leader| *leader != node);
         for &group in &groups {
             let membership = loop {
-                if let Some(membership) = survey
-                    .fetch_membership(operator, group)
-                    .await
-                    .filter(has_leader)
+                if let Some(membership) =
+                    survey.fetch_membership(operator, group).await.filter(has_leader)
                 {
                     break membership;
                 }
@@ -148,12 +144,7 @@ impl<'a> DiskReplacement<'a> {
             };
             memberships.insert(group, membership);
         }
-        Ok(Self {
-            operator,
-            options,
-            node,
-            memberships,
-        })
+        Ok(Self { operator, options, node, memberships })
     }
 
     /// The node's address according to its groups. They have none for an initial member, nor after
@@ -167,24 +158,17 @@ impl<'a> DiskReplacement<'a> {
     /// The other voters whose addresses are in the groups' logs.
     #[must_use]
     pub fn other_voters(&self) -> BTreeMap<NodeId, HostAddress> {
-        let members = self
-            .memberships
-            .values()
-            .flat_map(|membership| &membership.members);
+        let members = self.memberships.values().flat_map(|membership| &membership.members);
         let voters = members.filter(|(node, info)| **node != self.node && info.is_voter);
-        voters
-            .filter_map(|(node, info)| Some((*node, info.address.clone()?)))
-            .collect()
+        voters.filter_map(|(node, info)| Some((*node, info.address.clone()?))).collect()
     }
 
     /// Whether the node is a member of all groups with this very disk, which must then be kept.
     #[must_use]
     pub fn is_admitted(&self, intact_disk: &IntactDisk) -> bool {
         let lists_replica = |(group, membership): (&GroupId, &Membership)| {
-            let member_and_disk = membership
-                .members
-                .get(&self.node)
-                .zip(intact_disk.replicas.get(group));
+            let member_and_disk =
+                membership.members.get(&self.node).zip(intact_disk.replicas.get(group));
             member_and_disk.is_some_and(|(member, replica_disk)| member.has_disk(*replica_disk))
         };
         (intact_disk.owner.cluster, intact_disk.owner.node) == (self.operator.cluster(), self.node)

@@ -64,10 +64,8 @@ impl Membership {
         // A left-out replica starts with the initial members minus itself, so prefer other replicas
         // at the same index. Among those, only the leader knows which voters are still outgoing.
         let ranked_memberships = statuses.iter().filter_map(|status| {
-            let (members, is_leader) = (
-                status.members()?,
-                status.leader() == Some(NodeId(status.node)),
-            );
+            let (members, is_leader) =
+                (status.members()?, status.leader() == Some(NodeId(status.node)));
             Some(((members.index, !status.is_left_out(), is_leader), members))
         });
         let (_, newest_members) = ranked_memberships.max_by_key(|(rank, _)| *rank)?;
@@ -85,27 +83,14 @@ impl Membership {
             };
             (NodeId(member.node), info)
         };
-        let learners = newest_members
-            .learners
-            .iter()
-            .map(|member| member_entry(member, false));
+        let learners = newest_members.learners.iter().map(|member| member_entry(member, false));
         let voters = newest_members.outgoing.iter().chain(&newest_members.voters);
         Some(Self {
             index: Index(newest_members.index),
-            members: learners
-                .chain(voters.map(|member| member_entry(member, true)))
-                .collect(),
-            left_out: statuses
-                .iter()
-                .copied()
-                .filter_map(node_if_left_out)
-                .collect(),
+            members: learners.chain(voters.map(|member| member_entry(member, true))).collect(),
+            left_out: statuses.iter().copied().filter_map(node_if_left_out).collect(),
             is_settled: newest_members.settled,
-            leaders: statuses
-                .iter()
-                .copied()
-                .filter_map(NodeStatus::leader)
-                .collect(),
+            leaders: statuses.iter().copied().filter_map(NodeStatus::leader).collect(),
         })
     }
 }
@@ -148,9 +133,7 @@ pub(super) struct Survey {
 impl Survey {
     /// A survey that never queries `node`.
     pub(super) fn without(node: NodeId) -> Self {
-        Self {
-            unresponsive_nodes: [node].into(),
-        }
+        Self { unresponsive_nodes: [node].into() }
     }
 
     /// The newest membership of `group` that any node reports, if any.
@@ -161,8 +144,7 @@ impl Survey {
     ) -> Option<Membership> {
         let group_client = client.group(group);
         let fetch_status = |node| group_client.status(node, STATUS_TIMEOUT);
-        self.query_each(client.nodes().collect(), fetch_status)
-            .await
+        self.query_each(client.nodes().collect(), fetch_status).await
     }
 
     /// Like `fetch_membership`, but waits for the group. A node responds before it has started all
@@ -174,8 +156,7 @@ impl Survey {
     ) -> Option<Membership> {
         let group_client = client.group(group);
         let fetch_status = |node| group_client.status(node, STATUS_TIMEOUT);
-        self.poll_until_reported(&client.nodes().collect::<Vec<_>>(), fetch_status)
-            .await
+        self.poll_until_reported(&client.nodes().collect::<Vec<_>>(), fetch_status).await
     }
 
     async fn poll_until_reported<F: Future<Output = StatusResult>>(
@@ -186,9 +167,7 @@ impl Survey {
         let deadline = Instant::now() + GROUP_START_TIMEOUT;
         loop {
             let membership = self.query_each(nodes.to_vec(), &fetch_status).await;
-            let all_nodes_down = nodes
-                .iter()
-                .all(|node| self.unresponsive_nodes.contains(node));
+            let all_nodes_down = nodes.iter().all(|node| self.unresponsive_nodes.contains(node));
             if membership.is_some() || all_nodes_down || Instant::now() >= deadline {
                 return membership;
             }
@@ -257,23 +236,11 @@ mod tests {
             )
         };
         assert_eq!(node_if_left_out(&status(None, &[1, 2])), Some(NodeId(3)));
-        assert_eq!(
-            node_if_left_out(&status(None, &[1, 2, 3])),
-            None,
-            "an election"
-        );
-        assert_eq!(
-            node_if_left_out(&status(Some(1), &[1, 2])),
-            None,
-            "it catches up"
-        );
+        assert_eq!(node_if_left_out(&status(None, &[1, 2, 3])), None, "an election");
+        assert_eq!(node_if_left_out(&status(Some(1), &[1, 2])), None, "it catches up");
         let starting_status =
             replica_status(&json!({ "node": 3, "leader": null, "members": null }));
-        assert_eq!(
-            node_if_left_out(&starting_status),
-            None,
-            "its disk may be sound"
-        );
+        assert_eq!(node_if_left_out(&starting_status), None, "its disk may be sound");
         // The group's membership has not changed since it was created.
         let statuses = [status(Some(1), &[1, 2, 3]), status(None, &[1, 2])];
         let membership = Membership::newest(&statuses).expect("both have members");
@@ -295,13 +262,8 @@ mod tests {
                 )),
             })
         };
-        let membership = survey
-            .query_each((1..=3).map(NodeId).collect(), fetch_status)
-            .await;
-        assert_eq!(
-            membership.map(|membership| membership.index),
-            Some(Index(7))
-        );
+        let membership = survey.query_each((1..=3).map(NodeId).collect(), fetch_status).await;
+        assert_eq!(membership.map(|membership| membership.index), Some(Index(7)));
         assert_eq!(survey.unresponsive_nodes, [NodeId(2)].into(), "it is down");
     }
 
@@ -327,12 +289,7 @@ mod tests {
         assert!(no_start.await.is_none());
         let polled_at = Instant::now();
         let always_times_out = |_| std::future::ready(Err(CallError::Timeout));
-        assert!(
-            survey
-                .poll_until_reported(&nodes, always_times_out)
-                .await
-                .is_none()
-        );
+        assert!(survey.poll_until_reported(&nodes, always_times_out).await.is_none());
         assert_eq!(polled_at.elapsed(), Duration::ZERO);
     }
 
@@ -351,18 +308,10 @@ mod tests {
                     )),
                 })
             };
-            let membership = survey
-                .query_each((1..=3).map(NodeId).collect(), fetch_status)
-                .await;
-            assert_eq!(
-                membership.map(|membership| membership.index),
-                Some(Index(group))
-            );
+            let membership = survey.query_each((1..=3).map(NodeId).collect(), fetch_status).await;
+            assert_eq!(membership.map(|membership| membership.index), Some(Index(group)));
         }
         let queries = queries.into_inner();
-        assert_eq!(
-            queries,
-            [(1, 1), (1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 3)]
-        );
+        assert_eq!(queries, [(1, 1), (1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 3)]);
     }
 }

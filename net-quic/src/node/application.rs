@@ -29,10 +29,7 @@ pub fn application_settings(name: &str) -> BTreeMap<String, String> {
 }
 
 pub(super) fn name_from_settings(settings: &SettingValues) -> Option<String> {
-    settings
-        .get(NAME_SETTING)
-        .or(settings.get(KIND_SETTING))
-        .cloned()
+    settings.get(NAME_SETTING).or(settings.get(KIND_SETTING)).cloned()
 }
 
 /// The [application](consensus_core::StateMachine::application_name) that the data directory `data_dir`

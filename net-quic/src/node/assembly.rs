@@ -50,10 +50,7 @@ pub(super) struct UnboundService<A: Runnable> {
 impl<A: Runnable> UnboundService<A> {
     /// For a service that does not depend on its log.
     pub(super) fn new(service: Box<dyn Service<A> + Send>) -> Self {
-        Self {
-            application: service.application_name(),
-            bind: Box::new(|_| Ok(service)),
-        }
+        Self { application: service.application_name(), bind: Box::new(|_| Ok(service)) }
     }
 }
 
@@ -287,9 +284,7 @@ impl Assembly {
             #[cfg(feature = "monitor")]
             is_atomic_commit: A::CONTRACT == Contract::AtomicCommit,
         });
-        let backups = transfers
-            .clone()
-            .filter(|_| A::CONTRACT == Contract::ReplicatedLog);
+        let backups = transfers.clone().filter(|_| A::CONTRACT == Contract::ReplicatedLog);
         let backups =
             backups.map(|transfers| Arc::new(Backups::new(transfers, runtime_node.watch())));
         let gateway = ReplicaGateway {

@@ -48,27 +48,18 @@ struct OpenSnapshot {
 
 impl Backups {
     pub(super) fn new(transfers: Arc<SnapshotTransfers>, watch: Watch) -> Self {
-        Self {
-            transfers,
-            watch,
-            open_snapshots: Arc::default(),
-        }
+        Self { transfers, watch, open_snapshots: Arc::default() }
     }
 
     fn lock_open_snapshots(&self) -> MutexGuard<'_, SortedMap<SnapshotId, OpenSnapshot>> {
-        self.open_snapshots
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.open_snapshots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Called when a backup has finished or given up. If it was the only reader, a newer snapshot
     /// may now replace the file. A shared snapshot is released only after [`IDLE_TIMEOUT`].
     fn release(&self, id: SnapshotId) {
         let mut open_snapshots = self.lock_open_snapshots();
-        if open_snapshots
-            .get(&id)
-            .is_some_and(|snapshot| !snapshot.is_shared)
-        {
+        if open_snapshots.get(&id).is_some_and(|snapshot| !snapshot.is_shared) {
             open_snapshots.remove(&id);
         }
     }
@@ -167,10 +158,7 @@ impl Backups {
         let mut open_snapshots = self.lock_open_snapshots();
         open_snapshots.retain(|_, entry| entry.last_read_at.elapsed() < IDLE_TIMEOUT);
         let (file, is_shared) = match open_snapshots.get(&id) {
-            Some(snapshot) => (
-                Arc::clone(&snapshot.file),
-                snapshot.is_shared || is_new_backup,
-            ),
+            Some(snapshot) => (Arc::clone(&snapshot.file), snapshot.is_shared || is_new_backup),
             None => {
                 self.release_when_idle(id);
                 let file = self.transfers.store.outgoing(id)?;
@@ -178,11 +166,7 @@ impl Backups {
             }
         };
         let last_read_at = Instant::now();
-        let snapshot = OpenSnapshot {
-            file: Arc::clone(&file),
-            last_read_at,
-            is_shared,
-        };
+        let snapshot = OpenSnapshot { file: Arc::clone(&file), last_read_at, is_shared };
         open_snapshots.insert(id, snapshot);
         Ok(file)
     }
@@ -197,9 +181,8 @@ impl Backups {
                 let Some(open_snapshots) = open_snapshots.upgrade() else {
                     return;
                 };
-                let mut open_snapshots = open_snapshots
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner);
+                let mut open_snapshots =
+                    open_snapshots.lock().unwrap_or_else(PoisonError::into_inner);
                 let is_recently_read =
                     |snapshot: &OpenSnapshot| snapshot.last_read_at.elapsed() < IDLE_TIMEOUT;
                 if !open_snapshots.get(&id).is_some_and(is_recently_read) {
@@ -247,9 +230,8 @@ impl<A: Runnable> RunningNode<A> {
     /// [`BackupError`]. An existing file is left unchanged.
     pub async fn backup(&self, file: &Path) -> Result<Backup, BackupError> {
         let backups = self.backups.as_ref().ok_or(BackupError::NothingKept)?;
-        let (manifest, snapshot_file) = backups
-            .snapshot_including(Index(self.counts().applied))
-            .await?;
+        let (manifest, snapshot_file) =
+            backups.snapshot_including(Index(self.counts().applied)).await?;
         let file = file.to_owned();
         let result = blocking(move || {
             let mut target = Target::create(&file)?;
@@ -315,30 +297,17 @@ mod tests {
         let snapshot_bytes = u32::try_from(fast_manifest.size).unwrap();
         // The first response is lost.
         for _ in 0..2 {
-            backups
-                .read(fast_manifest.id, 0, snapshot_bytes)
-                .await
-                .unwrap();
+            backups.read(fast_manifest.id, 0, snapshot_bytes).await.unwrap();
         }
 
-        let open_response = node
-            .handle()
-            .call(ClientId(1), Sequence(0), Bytes::new())
-            .await;
-        assert!(
-            matches!(open_response, Answer::Done(_)),
-            "{open_response:?}"
-        );
+        let open_response = node.handle().call(ClientId(1), Sequence(0), Bytes::new()).await;
+        assert!(matches!(open_response, Answer::Done(_)), "{open_response:?}");
         let (newer_manifest, _) = backups.snapshot_including(applied_index()).await.unwrap();
         assert!(newer_manifest.index > slow_manifest.index);
         let store = &backups.transfers.store;
         store.retire_before(newer_manifest.id).unwrap();
         assert_eq!(
-            backups
-                .read(slow_manifest.id, 0, snapshot_bytes)
-                .await
-                .unwrap()
-                .len(),
+            backups.read(slow_manifest.id, 0, snapshot_bytes).await.unwrap().len(),
             snapshot_bytes as usize
         );
         node.shutdown().await.unwrap();

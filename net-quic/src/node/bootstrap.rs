@@ -94,10 +94,8 @@ impl BootstrapRecord {
         let format_groups = |groups: &BTreeSet<GroupId>| -> String {
             groups.iter().map(|group| format!(" {}", group.0)).collect()
         };
-        let (named_nodes, confirming_nodes) = (
-            format_nodes(&self.with_named_disks),
-            format_nodes(&self.confirmed_by),
-        );
+        let (named_nodes, confirming_nodes) =
+            (format_nodes(&self.with_named_disks), format_nodes(&self.confirmed_by));
         let grown_groups = match self.grown_groups.is_empty() {
             true => String::new(),
             false => format!("grown{}\n", format_groups(&self.grown_groups)),
@@ -125,10 +123,7 @@ impl BootstrapRecord {
     }
 
     fn read(directory: &DataDirectory) -> Result<Option<Self>, StartError> {
-        let bytes = match directory
-            .files
-            .read(&directory.dir.join(FILE_NAME), FILE_BYTES_MAX)
-        {
+        let bytes = match directory.files.read(&directory.dir.join(FILE_NAME), FILE_BYTES_MAX) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read_result => read_result.map_err(map_io_error("read", directory))?,
         };
@@ -157,13 +152,7 @@ fn map_io_error(
     directory: &DataDirectory,
 ) -> impl FnOnce(io::Error) -> StartError {
     let file = directory.dir.join(FILE_NAME);
-    move |source| {
-        StartError::Log(OpenError::Io {
-            operation,
-            file,
-            source,
-        })
-    }
+    move |source| StartError::Log(OpenError::Io { operation, file, source })
 }
 
 /// Checks that the file, if any, is intact.
@@ -211,10 +200,8 @@ impl Confirmations {
             Some(record) => record,
             None if !is_blank => return Ok(None),
             None => {
-                let record = BootstrapRecord {
-                    with_named_disks: named_nodes,
-                    ..BootstrapRecord::default()
-                };
+                let record =
+                    BootstrapRecord { with_named_disks: named_nodes, ..BootstrapRecord::default() };
                 record.write(directory)?;
                 record
             }
@@ -337,10 +324,7 @@ impl ConfirmationWaiter {
                     Err(error) => format!("bootstrap cannot complete: {}", crate::explain(&error)),
                 },
             };
-            if warn_at
-                .take_if(|due_at| *due_at <= Instant::now())
-                .is_some()
-            {
+            if warn_at.take_if(|due_at| *due_at <= Instant::now()).is_some() {
                 tracing::warn!(group = self.hold.group.0, "{wait_reason}");
             }
             backoff = match timeout(backoff, connection_changes.changed()).await {
@@ -385,21 +369,14 @@ impl ConfirmationWaiter {
         let confirmed_nodes = self.confirmations.confirming_nodes.lock().await;
         let mut record = self.confirmations.stored().clone();
         record.confirmed_by.extend(confirmed_nodes.iter());
-        record
-            .groups
-            .extend(self.needs_group_entry.then_some(self.hold.group));
-        self.confirmations
-            .store_if_changed(record, &self.write_permits)
-            .await
+        record.groups.extend(self.needs_group_entry.then_some(self.hold.group));
+        self.confirmations.store_if_changed(record, &self.write_permits).await
     }
 }
 
 /// Tells an operator why a replica does not serve.
 pub(super) fn describe_wait(awaited_nodes: &BTreeSet<NodeId>) -> String {
-    let nodes: Vec<_> = awaited_nodes
-        .iter()
-        .map(|node| format!("node {node}"))
-        .collect();
+    let nodes: Vec<_> = awaited_nodes.iter().map(|node| format!("node {node}")).collect();
     format!(
         "this node started on a blank disk, and waits for {} to confirm that disk. For a new \
          cluster, start all initial members. If this node has lost its disk, put that back or, if \

@@ -133,13 +133,9 @@ impl Gateway for ReplicaGateway {
             return Err(doubt.to_string());
         }
         let backups = self.backups.as_ref().ok_or(BackupError::NothingKept);
-        let snapshot_result = backups
-            .map_err(|error| error.to_string())?
-            .snapshot_including(min_index)
-            .await;
-        snapshot_result
-            .map(|(manifest, _)| manifest)
-            .map_err(|error| error.to_string())
+        let snapshot_result =
+            backups.map_err(|error| error.to_string())?.snapshot_including(min_index).await;
+        snapshot_result.map(|(manifest, _)| manifest).map_err(|error| error.to_string())
     }
 
     async fn read_backup(

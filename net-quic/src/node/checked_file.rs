@@ -40,10 +40,7 @@ impl CheckedFile {
             Ok(content) if is_intact => Ok(Some(content)),
             _ => {
                 let message = format!("it is damaged. {}", self.remedy);
-                Err(map_io_error("read", &path)(io::Error::new(
-                    ErrorKind::InvalidData,
-                    message,
-                )))
+                Err(map_io_error("read", &path)(io::Error::new(ErrorKind::InvalidData, message)))
             }
         }
     }
@@ -55,12 +52,7 @@ impl CheckedFile {
         let checksum = digest(&SHA256, &bytes);
         bytes.extend_from_slice(&checksum.as_ref()[..CHECKSUM_BYTES]);
         let temp_name = format!("{}.new", self.name);
-        replace_file(
-            &*directory.files,
-            &directory.dir,
-            (self.name, &temp_name),
-            &bytes,
-        )
+        replace_file(&*directory.files, &directory.dir, (self.name, &temp_name), &bytes)
     }
 }
 

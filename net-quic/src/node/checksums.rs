@@ -71,15 +71,9 @@ impl Checker for Checksums {
     fn compute(&self, index: Index, checksum: Result<Checksum, ChecksumError>) {
         let mut state = self.state();
         // Once per reason, because a restart replays every comparison in the log.
-        let previous_error = state
-            .records
-            .back()
-            .and_then(|record| record.local_checksum.as_ref()?.as_ref().err());
-        if let Some(error) = checksum
-            .as_ref()
-            .err()
-            .filter(|error| previous_error != Some(error))
-        {
+        let previous_error =
+            state.records.back().and_then(|record| record.local_checksum.as_ref()?.as_ref().err());
+        if let Some(error) = checksum.as_ref().err().filter(|error| previous_error != Some(error)) {
             tracing::warn!(
                 group = self.group.0,
                 "no checksum at {index}, so divergence of this replica is not detected: {error}"
@@ -107,9 +101,7 @@ impl Checker for Checksums {
         let mut state = self.state();
         // A majority's checksum shows which replica is wrong; the leader's must not replace it.
         if let Some(record) = state.find_record(reference.index)
-            && record
-                .reference
-                .is_none_or(|current_reference| !current_reference.is_majority)
+            && record.reference.is_none_or(|current_reference| !current_reference.is_majority)
         {
             record.reference = Some(reference);
             self.update_comparison(&mut state, reference.index);
@@ -119,12 +111,7 @@ impl Checker for Checksums {
 
 impl Checksums {
     pub(super) fn new(group: GroupId, node: NodeId) -> Arc<Self> {
-        Arc::new(Self {
-            group,
-            node,
-            state: Mutex::default(),
-            work_available: Notify::new(),
-        })
+        Arc::new(Self { group, node, state: Mutex::default(), work_available: Notify::new() })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -157,10 +144,7 @@ impl Checksums {
             }
         };
         let recent_checksums: Vec<_> = self.state().records.iter().map(to_status).collect();
-        ChecksumsStatus {
-            recent: recent_checksums,
-            comparison,
-        }
+        ChecksumsStatus { recent: recent_checksums, comparison }
     }
 
     fn finish_computation(&self, index: Index, local_checksum: Result<u64, ChecksumError>) {
@@ -173,10 +157,7 @@ impl Checksums {
 
     /// Compares at `index` if both the own checksum and the reference are known.
     fn update_comparison(&self, state: &mut State, index: Index) {
-        if state
-            .comparison
-            .is_some_and(|newest_comparison| newest_comparison.index > index)
-        {
+        if state.comparison.is_some_and(|newest_comparison| newest_comparison.index > index) {
             return;
         }
         let Some(&mut ChecksumRecord {
@@ -191,11 +172,7 @@ impl Checksums {
             (self.node, reference.node, local_value == reference.value);
         // A leader learns nothing from its own checksum. Its followers report any mismatch.
         let is_informative = reference_node != node || reference.is_majority;
-        state.comparison = is_informative.then_some(Comparison {
-            index,
-            reference_node,
-            is_equal,
-        });
+        state.comparison = is_informative.then_some(Comparison { index, reference_node, is_equal });
         if !is_equal {
             tracing::error!(
                 group = self.group.0,
@@ -334,10 +311,9 @@ mod tests {
     fn the_majority_overrules_the_leader_in_either_order() {
         let leader_reference = Reference::of_leader(Index(5), LOCAL_NODE, 6);
         let majority_reference = Reference::of_majority(Index(5), NodeId(1), 7);
-        for references in [
-            [leader_reference, majority_reference],
-            [majority_reference, leader_reference],
-        ] {
+        for references in
+            [[leader_reference, majority_reference], [majority_reference, leader_reference]]
+        {
             let checksums = checksums_in_progress(&[5]);
             checksums.finish_computation(Index(5), Ok(6));
             for reference in references {

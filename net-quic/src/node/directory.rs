@@ -50,13 +50,7 @@ pub(super) fn map_io_error(
     file: &Path,
 ) -> impl FnOnce(io::Error) -> StartError + use<> {
     let file = file.to_owned();
-    move |source| {
-        StartError::Log(OpenError::Io {
-            operation,
-            file,
-            source,
-        })
-    }
+    move |source| StartError::Log(OpenError::Io { operation, file, source })
 }
 
 impl DataDirectory {
@@ -68,18 +62,12 @@ impl DataDirectory {
         let Durability::Fsync { dir, .. } = durability else {
             return None;
         };
-        Some(Self {
-            files: Arc::clone(files),
-            dir: dir.clone(),
-        })
+        Some(Self { files: Arc::clone(files), dir: dir.clone() })
     }
 
     /// A directory that a tool examines or prepares while no node runs on it.
     pub(super) fn on_real_file_system(dir: &Path) -> Self {
-        Self {
-            files: Arc::new(RealFileSystem),
-            dir: dir.to_owned(),
-        }
+        Self { files: Arc::new(RealFileSystem), dir: dir.to_owned() }
     }
 
     /// The subdirectory of this data directory that holds all groups except group 0.
@@ -106,10 +94,7 @@ impl DataDirectory {
     }
 
     fn subdirectory(&self, name: &str) -> Self {
-        Self {
-            files: Arc::clone(&self.files),
-            dir: self.dir.join(name),
-        }
+        Self { files: Arc::clone(&self.files), dir: self.dir.join(name) }
     }
 
     /// Creates the directory if it is missing, and syncs its parent.
@@ -185,14 +170,12 @@ impl DataDirectory {
 
     /// Deletes files of removed groups that a crash or an I/O error has left behind.
     pub(super) fn finish_removals(&self, records_by_group: &SortedMap<GroupId, Founding>) {
-        let tombstones = records_by_group
-            .iter()
-            .filter(|(_, bootstrap_record)| is_tombstone(bootstrap_record));
+        let tombstones =
+            records_by_group.iter().filter(|(_, bootstrap_record)| is_tombstone(bootstrap_record));
         for (group, _) in tombstones {
             let directory = self.group_directory(*group);
-            let remove_result = directory
-                .remove_session_limit()
-                .and_then(|()| directory.remove_snapshots());
+            let remove_result =
+                directory.remove_session_limit().and_then(|()| directory.remove_snapshots());
             if let Err(error) = remove_result {
                 tracing::warn!(
                     "files of group {group}, which was removed from this node, are still on its disk: {error}"

@@ -56,27 +56,17 @@ pub(super) fn bind(
     let marker_path = dir.join(UNSTARTED_FILE);
     let map_io_error = |operation| {
         let file = marker_path.clone();
-        move |source| OpenError::Io {
-            operation,
-            file,
-            source,
-        }
+        move |source| OpenError::Io { operation, file, source }
     };
     let is_seeded = match files.read(&marker_path, 1 << 10) {
         Err(error) if error.kind() == ErrorKind::NotFound => false,
         read_result => read_result.map(|_| true).map_err(map_io_error("read"))?,
     };
     check_and_set_owner(machine, log, is_seeded).map_err(|(state_location, reason)| {
-        StartError::ForeignState {
-            state: state_location,
-            dir: dir.clone(),
-            reason,
-        }
+        StartError::ForeignState { state: state_location, dir: dir.clone(), reason }
     })?;
     if is_seeded {
-        let remove_result = files
-            .remove(&marker_path)
-            .and_then(|()| files.sync_dir(dir));
+        let remove_result = files.remove(&marker_path).and_then(|()| files.sync_dir(dir));
         remove_result.map_err(map_io_error("delete"))?;
     }
     Ok(())
@@ -163,19 +153,13 @@ mod tests {
         }
     }
 
-    const LOG: OpenedLog = OpenedLog {
-        group: GroupId(3),
-        node: NodeId(2),
-        disk: DiskId(0xab),
-        is_blank: false,
-    };
+    const LOG: OpenedLog =
+        OpenedLog { group: GroupId(3), node: NodeId(2), disk: DiskId(0xab), is_blank: false };
 
     #[test]
     fn a_state_that_stores_its_owner_opens_only_with_its_own_log() {
-        let mut machine = TestMachine {
-            applied: Index(5),
-            on_disk: Some(OnDisk::new("state.db", None)),
-        };
+        let mut machine =
+            TestMachine { applied: Index(5), on_disk: Some(OnDisk::new("state.db", None)) };
         assert_eq!(check_and_set_owner(&mut machine, LOG, false), Ok(()));
         let owner = "group 3 of node 2 on disk 000000000000000000000000000000ab";
         assert_eq!(machine.on_disk().unwrap().owner.as_deref(), Some(owner));
@@ -188,23 +172,15 @@ mod tests {
             assert!(location == "state.db" && reason.contains(owner), "{reason}");
         }
         machine.applied = Index::ZERO;
-        assert_eq!(
-            check_and_set_owner(&mut machine, OpenedLog { disk, ..LOG }, false),
-            Ok(())
-        );
+        assert_eq!(check_and_set_owner(&mut machine, OpenedLog { disk, ..LOG }, false), Ok(()));
     }
 
     /// Regression: a node with a slow disk lost power before its first record was durable.
     #[test]
     fn a_blank_log_opens_with_the_state_that_it_owns() {
-        let blank_log = OpenedLog {
-            is_blank: true,
-            ..LOG
-        };
-        let mut machine = TestMachine {
-            applied: Index::ZERO,
-            on_disk: Some(OnDisk::new("state.db", None)),
-        };
+        let blank_log = OpenedLog { is_blank: true, ..LOG };
+        let mut machine =
+            TestMachine { applied: Index::ZERO, on_disk: Some(OnDisk::new("state.db", None)) };
         assert_eq!(check_and_set_owner(&mut machine, blank_log, false), Ok(()));
         machine.applied = Index(13);
         assert_eq!(check_and_set_owner(&mut machine, blank_log, false), Ok(()));
@@ -219,10 +195,7 @@ mod tests {
             let (applied_index, on_disk) = (Index(applied_index), None);
             let log = OpenedLog { is_blank, ..LOG };
             check_and_set_owner(
-                &mut TestMachine {
-                    applied: applied_index,
-                    on_disk,
-                },
+                &mut TestMachine { applied: applied_index, on_disk },
                 log,
                 is_seeded,
             )

@@ -33,10 +33,7 @@ impl Durability {
     /// A write-ahead log in `dir` with default options.
     #[must_use]
     pub fn fsync(dir: impl Into<PathBuf>) -> Self {
-        Self::Fsync {
-            dir: dir.into(),
-            options: wal::Options::default(),
-        }
+        Self::Fsync { dir: dir.into(), options: wal::Options::default() }
     }
 
     /// The number of command bytes between snapshots: `requested_bytes`, capped at 1/32 of the file system's
@@ -49,9 +46,7 @@ impl Durability {
         let capacity = platform::files().capacity(dir).ok().flatten();
         let capacity_share =
             capacity.map(|bytes| usize::try_from(bytes / 32).unwrap_or(usize::MAX));
-        capacity_share.map_or(requested_bytes, |capacity_share| {
-            requested_bytes.min(capacity_share)
-        })
+        capacity_share.map_or(requested_bytes, |capacity_share| requested_bytes.min(capacity_share))
     }
 }
 
@@ -72,10 +67,7 @@ pub(super) struct OpenedStorage {
 impl OpenedStorage {
     /// The groups that have ever written a record.
     pub(super) fn logged_groups(&self) -> Vec<GroupId> {
-        let logged_entries = self
-            .last_lsns
-            .iter()
-            .filter(|(_, last_lsn)| **last_lsn > Lsn::ZERO);
+        let logged_entries = self.last_lsns.iter().filter(|(_, last_lsn)| **last_lsn > Lsn::ZERO);
         logged_entries.map(|(group, _)| *group).collect()
     }
 }
@@ -90,9 +82,8 @@ pub(super) async fn open(
     let reports = SharedReports::default();
     let Durability::Fsync { dir, options } = durability else {
         // Without a disk, only the wall clock can order this start after earlier ones.
-        let since_epoch = platform::wall_clock()
-            .duration_since(SystemTime::UNIX_EPOCH)
-            .unwrap_or_default();
+        let since_epoch =
+            platform::wall_clock().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         return Ok(OpenedStorage {
             disk: SharedDisk::new(MemoryDisk::new(reports.completion()), reports),
             boot: Boot(since_epoch.as_secs() as u32),
@@ -106,10 +97,7 @@ pub(super) async fn open(
     // Opening reads the whole log, so keep it off the runtime's worker threads.
     let log_reports = reports.clone();
     let (opened_wal, records, lineage) = run_blocking(move || {
-        let directory = DataDirectory {
-            files: Arc::clone(&files),
-            dir: dir.clone(),
-        };
+        let directory = DataDirectory { files: Arc::clone(&files), dir: dir.clone() };
         let lineage = LineageStore::new(directory, log_reports)?;
         let (completion, log_memory_bytes) = (lineage.completion(), Eviction::BYTES_DEFAULT);
         let (opened_wal, records) =

@@ -85,10 +85,7 @@ impl BootstrapFile {
         // its member list may still be corrected. `validate_start` decides that once the log is
         // open. Only in group 0 does a second disk prove contact: other groups record their peers'
         // disks at the first start.
-        let known_disks = bootstrap_record
-            .disks
-            .values()
-            .filter(|disk| !is_unknown(disk));
+        let known_disks = bootstrap_record.disks.values().filter(|disk| !is_unknown(disk));
         let has_met_peers = group == GROUP_ZERO && known_disks.count() > 1;
         match mismatch {
             Some(error) if has_met_peers => Err(error),
@@ -180,9 +177,7 @@ impl BootstrapFile {
         if !is_bootstrapped {
             bootstrap_record.disks.extend(&disk_state.peer_disks);
         }
-        let recorded_disk = bootstrap_record
-            .disks
-            .insert(disk_state.node, disk_state.disk);
+        let recorded_disk = bootstrap_record.disks.insert(disk_state.node, disk_state.disk);
         if let Some(recorded_disk) = recorded_disk
             .filter(|recorded_disk| *recorded_disk != disk_state.disk && !disk_state.has_joined)
         {
@@ -277,10 +272,7 @@ fn find_mismatch(
     let Founders::Nodes(initial_members) = &bootstrap_record.founders else {
         return None;
     };
-    let members_match = initial_members
-        .iter()
-        .copied()
-        .eq(configured_members.iter())
+    let members_match = initial_members.iter().copied().eq(configured_members.iter())
         || NodeBug::OtherMembers.is_planted();
     (!members_match).then(|| StartError::OtherFounders {
         dir: dir.to_owned(),
@@ -300,12 +292,7 @@ pub(super) fn determine_initial_members<A: Runnable>(
     if disk_state.records.is_empty() {
         return Some(configured_members);
     }
-    let config = A::config(
-        options,
-        &expected_bootstrap.initial_members,
-        disk_state.node,
-    )
-    .ok()?;
+    let config = A::config(options, &expected_bootstrap.initial_members, disk_state.node).ok()?;
     let log_memory_bytes = consensus_core::log::Eviction::BYTES_DEFAULT;
     let recover_result = consensus_core::runtime::recover::<A>(
         config,
@@ -314,11 +301,7 @@ pub(super) fn determine_initial_members<A: Runnable>(
         log_memory_bytes,
     );
     let (protocol, _) = recover_result.ok()?;
-    Some(
-        protocol
-            .membership()
-            .map_or(configured_members, |_| Founders::InLog),
-    )
+    Some(protocol.membership().map_or(configured_members, |_| Founders::InLog))
 }
 
 /// Checks that a data directory belongs to a node of `protocol` in a group whose initial members
@@ -347,10 +330,7 @@ pub fn name_disks(dir: &Path, disks: &BTreeMap<NodeId, DiskId>) -> Result<(), St
     let mut bootstrap_record = Founding::read(&RealFileSystem, dir)?.unwrap_or_default();
     let previous_record = bootstrap_record.clone();
     bootstrap_record.disks.extend(disks);
-    let directory = DataDirectory {
-        files: Arc::new(RealFileSystem),
-        dir: dir.to_owned(),
-    };
+    let directory = DataDirectory { files: Arc::new(RealFileSystem), dir: dir.to_owned() };
     if bootstrap_record != previous_record {
         write(&bootstrap_record, &directory)?;
     }

@@ -74,14 +74,9 @@ impl FullDiskMonitor {
     /// Tries each candidate in turn. Returns false if this node still leads with a full disk.
     async fn try_transfer_leadership(&self, view: &LogView) -> bool {
         let membership = self.members.borrow().clone();
-        let is_voter = |node| {
-            membership
-                .as_ref()
-                .is_none_or(|membership| membership.is_voter(node))
-        };
-        let voter_count = membership
-            .as_ref()
-            .map(|membership| membership.members.voters.len());
+        let is_voter =
+            |node| membership.as_ref().is_none_or(|membership| membership.is_voter(node));
+        let voter_count = membership.as_ref().map(|membership| membership.members.voters.len());
         let voter_count = voter_count.unwrap_or(view.peers.len() + 1);
         // A voter that needs a snapshot would take too long to catch up.
         let voters = view.peers.iter();
@@ -176,10 +171,7 @@ mod tests {
             candidates(0, [has_space, has_space, no_space, has_space]),
             [2, 3, 5].map(NodeId)
         );
-        assert_eq!(
-            candidates(0, [None, has_space, None, no_space]),
-            [3, 2, 4].map(NodeId)
-        );
+        assert_eq!(candidates(0, [None, has_space, None, no_space]), [3, 2, 4].map(NodeId));
         assert_eq!(candidates(0, [no_space; 4]), []);
         // Different groups prefer different successors.
         assert_eq!(
@@ -194,10 +186,7 @@ mod tests {
     fn no_other_voter_leads_where_most_disks_are_full() {
         let (group, [node_2, node_3]) = (GroupId(0), [2, 3].map(NodeId));
         let (has_space, no_space) = (Some(true), Some(false));
-        assert_eq!(
-            rank_successors(group, 3, [(node_2, no_space), (node_3, has_space)]),
-            []
-        );
+        assert_eq!(rank_successors(group, 3, [(node_2, no_space), (node_3, has_space)]), []);
         assert_eq!(rank_successors(group, 2, [(node_2, no_space)]), []);
         let space_reports = [(node_2, None), (node_3, has_space)];
         assert_eq!(rank_successors(group, 3, space_reports), [node_3, node_2]);

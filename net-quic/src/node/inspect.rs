@@ -88,11 +88,9 @@ impl StatusSource {
         self.participation.retain_compatible(&mut connected_nodes);
         let membership = self.membership.borrow().clone();
         let log_membership = membership.as_deref().filter(|_| status.log.is_some());
-        let leader_and_members = status
-            .leader
-            .zip(log_membership.map(|membership| &membership.members));
-        self.required_peers
-            .check(self.node, &connected_nodes, leader_and_members)?;
+        let leader_and_members =
+            status.leader.zip(log_membership.map(|membership| &membership.members));
+        self.required_peers.check(self.node, &connected_nodes, leader_and_members)?;
         let transfers = self.transfers.as_ref().map(|transfers| transfers.status());
         let incoming_snapshot = transfers.and_then(|status| status.receiving);
         let lag = snapshot_lag(incoming_snapshot, applied_index).or_else(|| self.watch.lag());
@@ -114,19 +112,14 @@ impl StatusSource {
             ("network", stage_times_us.network),
             ("apply", stage_times_us.apply),
         ];
-        let round_trips = round_trips
-            .iter()
-            .map(|(node, round_trip)| (node, micros(*round_trip)));
+        let round_trips = round_trips.iter().map(|(node, round_trip)| (node, micros(*round_trip)));
         let membership = self.membership.borrow().clone();
         let replica = ReplicaStatus {
             algorithm: self.algorithm.to_owned(),
             version: Some(env!("CARGO_PKG_VERSION").to_owned()),
             leader: status.leader.map(|node| node.0),
             status: status.protocol,
-            log: status
-                .log
-                .as_ref()
-                .map(|view| log_status(view, counts.applied)),
+            log: status.log.as_ref().map(|view| log_status(view, counts.applied)),
             members: membership
                 .map(|membership| membership_status(&membership, &self.participation)),
             round_trips_us: collect_by_name(round_trips),
@@ -181,9 +174,7 @@ pub(super) fn collect_by_name<T>(
     values: impl IntoIterator<Item = (impl ToString, T)>,
 ) -> BTreeMap<String, T> {
     let values = values.into_iter();
-    values
-        .map(|(name, value)| (name.to_string(), value))
-        .collect()
+    values.map(|(name, value)| (name.to_string(), value)).collect()
 }
 
 fn membership_status(membership: &Group, participation: &Participation) -> MembershipStatus {
@@ -194,9 +185,7 @@ fn membership_status(membership: &Group, participation: &Participation) -> Membe
     };
     let member_status = |member: &Member| {
         let has_disk_id = member.disk != DiskId::default();
-        let recorded_disk = participation
-            .bootstrap_disk(member.node)
-            .filter(|_| !has_disk_id);
+        let recorded_disk = participation.bootstrap_disk(member.node).filter(|_| !has_disk_id);
         MemberStatus {
             node: member.node.0,
             disk: has_disk_id.then(|| member.disk.to_string()),
@@ -216,11 +205,7 @@ fn membership_status(membership: &Group, participation: &Participation) -> Membe
 }
 
 fn transfer_status(transfer: &Transfer) -> TransferStatus {
-    TransferStatus {
-        peer: transfer.peer.0,
-        bytes: transfer.bytes,
-        size: transfer.size,
-    }
+    TransferStatus { peer: transfer.peer.0, bytes: transfer.bytes, size: transfer.size }
 }
 
 fn micros(duration: Duration) -> u64 {
@@ -230,10 +215,7 @@ fn micros(duration: Duration) -> u64 {
 /// The last index and the commit index. The view is published periodically while `applied_index` is
 /// always current, and an applied entry is necessarily stored and committed.
 pub(super) fn last_and_committed(view: &LogView, applied_index: u64) -> (u64, u64) {
-    (
-        view.last.0.max(applied_index),
-        view.commit.0.max(applied_index),
-    )
+    (view.last.0.max(applied_index), view.commit.0.max(applied_index))
 }
 
 fn log_status(view: &LogView, applied_index: u64) -> LogStatus {
@@ -293,10 +275,7 @@ mod tests {
             size: 9,
         };
         assert_eq!(snapshot_lag(None, 4), None);
-        assert_eq!(
-            snapshot_lag(Some(incoming_snapshot), 5),
-            Some(Lag::Entries(95))
-        );
+        assert_eq!(snapshot_lag(Some(incoming_snapshot), 5), Some(Lag::Entries(95)));
         // An aborted transfer is still recorded, but the node has caught up by other means.
         assert_eq!(snapshot_lag(Some(incoming_snapshot), 100), None);
     }

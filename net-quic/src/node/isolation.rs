@@ -27,9 +27,7 @@ impl IsolationDetector {
         node: NodeId,
         endpoint: &Endpoint,
     ) -> Self {
-        let has_shards = A::cluster_settings(options)
-            .iter()
-            .any(|(name, _)| *name == "shards");
+        let has_shards = A::cluster_settings(options).iter().any(|(name, _)| *name == "shards");
         let dependencies = match A::CONTRACT {
             Contract::Register => A::dependencies(options, members, node),
             // A call needs only some of the shards, so any peer may be enough.
@@ -49,10 +47,7 @@ impl IsolationDetector {
     pub(super) fn is_isolated(&self, watch: &Watch) -> bool {
         let is_reachable = |peer| peer == self.node || (self.is_connected)(peer);
         // Shards that have leaders can serve: they may have one replica each, or other members by now.
-        !self
-            .dependencies
-            .iter()
-            .all(|dependency| dependency.check(is_reachable).is_ok())
+        !self.dependencies.iter().all(|dependency| dependency.check(is_reachable).is_ok())
             && watch.status().leader.is_none()
     }
 

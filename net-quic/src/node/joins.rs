@@ -83,9 +83,7 @@ impl Arrival {
             Self::NewNode => OwnDisk::new_node(disk),
             Self::Replacement { unnamed_from } => {
                 let own_disk = OwnDisk::replacement(disk);
-                unnamed_from.map_or(own_disk, |entry_index| {
-                    own_disk.or_unnamed_from(entry_index)
-                })
+                unnamed_from.map_or(own_disk, |entry_index| own_disk.or_unnamed_from(entry_index))
             }
         }
     }
@@ -109,11 +107,7 @@ impl JoinRecord {
                 format!("again {}", unnamed_from.unwrap_or_default().0)
             }
         };
-        let members: String = self
-            .assumed_members
-            .iter()
-            .map(|node| format!(" {node}"))
-            .collect();
+        let members: String = self.assumed_members.iter().map(|node| format!(" {node}")).collect();
         format!("{arrival} among{members}\n").repeat(2)
     }
 
@@ -125,15 +119,9 @@ impl JoinRecord {
             },
             None => Arrival::NewNode,
         };
-        let members = members
-            .split_whitespace()
-            .map(|node| node.parse().ok().map(NodeId));
+        let members = members.split_whitespace().map(|node| node.parse().ok().map(NodeId));
         let members = members.collect::<Option<_>>()?;
-        Some(Self {
-            arrival,
-            assumed_members: members,
-        })
-        .filter(|record| record.to_text() == text)
+        Some(Self { arrival, assumed_members: members }).filter(|record| record.to_text() == text)
     }
 
     /// Blocks on the disk.
@@ -190,10 +178,7 @@ mod tests {
     fn a_record_is_read_back_and_any_flipped_bit_is_detected() {
         for joins in [Joins::New, Joins::Again(Index(1)), Joins::Again(Index(812))] {
             let (arrival, members) = (joins.into(), vec![NodeId(2), NodeId(30)]);
-            let record = JoinRecord {
-                arrival,
-                assumed_members: members,
-            };
+            let record = JoinRecord { arrival, assumed_members: members };
             let text = record.to_text();
             assert_eq!(JoinRecord::parse(&text), Some(record));
             for bit in 0..8 * text.len() {

@@ -151,10 +151,7 @@ mod tests {
         let lost_and_regained = [leadership(3, Some(2)), leadership(4, Some(1))];
         assert_eq!(events_after(&lost_and_regained), "cancel 2, poll 4");
         assert_eq!(events_after(&[leadership(4, None)]), "cancel 4");
-        assert_eq!(
-            events_after(&[leadership(5, Some(1)), leadership(6, Some(3))]),
-            ""
-        );
+        assert_eq!(events_after(&[leadership(5, Some(1)), leadership(6, Some(3))]), "");
         assert_eq!(events_after(&[leadership(7, Some(1))]), "poll 7");
 
         // The node stops right after it has won another election.

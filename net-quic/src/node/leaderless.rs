@@ -28,11 +28,9 @@ pub(super) fn spawn_warning_task(leadership: LeaderWatch) {
 /// stops.
 async fn watch_leader(mut leadership: LeaderWatch, warn: impl Fn()) {
     loop {
-        let elected_in_time = timeout(
-            LEADERLESS_WARNING_DELAY,
-            wait_for_leader_presence(&mut leadership, true),
-        )
-        .await;
+        let elected_in_time =
+            timeout(LEADERLESS_WARNING_DELAY, wait_for_leader_presence(&mut leadership, true))
+                .await;
         let is_running = match elected_in_time {
             Ok(is_running) => is_running,
             Err(_) => {
@@ -61,9 +59,7 @@ mod tests {
     async fn long_leaderless_period_logs_one_warning() {
         let (leadership_tx, leadership) = watch::channel((Epoch::ZERO, None));
         let (warning_tx, mut warnings) = mpsc::unbounded_channel();
-        tokio::spawn(watch_leader(leadership, move || {
-            warning_tx.send(()).unwrap()
-        }));
+        tokio::spawn(watch_leader(leadership, move || warning_tx.send(()).unwrap()));
         assert_eq!(warnings.recv().await, Some(()), "none since the start");
 
         let node_2 = Some(NodeId(2));

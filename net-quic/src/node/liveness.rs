@@ -128,10 +128,7 @@ impl LivenessMonitor {
         let (event_sender, events) = mpsc::unbounded_channel();
         let (stopped_or_started_groups_tx, stopped_or_started_groups) = mpsc::unbounded_channel();
         let last_seen = LastSeen::default();
-        let inbound_handler = InboundHandler {
-            last_seen: last_seen.clone(),
-            events: event_sender,
-        };
+        let inbound_handler = InboundHandler { last_seen: last_seen.clone(), events: event_sender };
         let peers = endpoint.peers(LIVENESS_GROUP, inbound_handler);
         let (transport_status, round_trips) = (endpoint.weak_status(), endpoint.weak_round_trips());
         let report_unreachable = endpoint.weak_report_unreachable(LIVENESS_GROUP);
@@ -147,9 +144,7 @@ impl LivenessMonitor {
             )
             .await;
         });
-        Self {
-            stopped_or_started_groups: stopped_or_started_groups_tx,
-        }
+        Self { stopped_or_started_groups: stopped_or_started_groups_tx }
     }
 
     /// Tells the peers that this node's replica of `group` has stopped or started.
@@ -227,18 +222,10 @@ mod tests {
     fn a_silent_node_is_reported_once_until_it_responds_again() {
         let (last_seen, now) = (LastSeen::default(), Instant::now());
         let take_timed_out_at = |check_time| last_seen.take_timed_out(check_time, &BTreeMap::new());
-        last_seen
-            .lock()
-            .extend([(NodeId(2), now), (NodeId(3), now + FAILURE_TIMEOUT)]);
+        last_seen.lock().extend([(NodeId(2), now), (NodeId(3), now + FAILURE_TIMEOUT)]);
         assert_eq!(take_timed_out_at(now + FAILURE_TIMEOUT), []);
-        assert_eq!(
-            take_timed_out_at(now + FAILURE_TIMEOUT + PROBE_INTERVAL),
-            [NodeId(2)]
-        );
-        assert_eq!(
-            take_timed_out_at(now + FAILURE_TIMEOUT + PROBE_INTERVAL),
-            []
-        );
+        assert_eq!(take_timed_out_at(now + FAILURE_TIMEOUT + PROBE_INTERVAL), [NodeId(2)]);
+        assert_eq!(take_timed_out_at(now + FAILURE_TIMEOUT + PROBE_INTERVAL), []);
         last_seen.reset_timers(now + 9 * FAILURE_TIMEOUT);
         assert_eq!(take_timed_out_at(now + 9 * FAILURE_TIMEOUT), []);
     }
@@ -247,21 +234,13 @@ mod tests {
     #[test]
     fn a_lost_packet_on_a_slow_link_is_not_a_failure() {
         let (last_seen, now) = (LastSeen::default(), Instant::now());
-        last_seen
-            .lock()
-            .extend([(NodeId(2), now), (NodeId(3), now)]);
+        last_seen.lock().extend([(NodeId(2), now), (NodeId(3), now)]);
         let round_trip = Duration::from_millis(600);
         let round_trips = [(NodeId(2), round_trip), (NodeId(3), PROBE_INTERVAL / 10)].into();
         // The next probe is lost and retransmitted.
         let retransmitted_at = now + PROBE_INTERVAL + 2 * round_trip;
-        assert_eq!(
-            last_seen.take_timed_out(retransmitted_at, &round_trips),
-            [NodeId(3)]
-        );
+        assert_eq!(last_seen.take_timed_out(retransmitted_at, &round_trips), [NodeId(3)]);
         let failed_at = now + FAILURE_TIMEOUT + 2 * round_trip + PROBE_INTERVAL;
-        assert_eq!(
-            last_seen.take_timed_out(failed_at, &round_trips),
-            [NodeId(2)]
-        );
+        assert_eq!(last_seen.take_timed_out(failed_at, &round_trips), [NodeId(2)]);
     }
 }

@@ -278,10 +278,7 @@ impl<A: Runnable> RunningNode<A> {
     /// Snapshot counters and the transfers in progress. All zero if the node stores no snapshots.
     #[must_use]
     pub fn snapshots(&self) -> SnapshotStatus {
-        self.transfers
-            .as_ref()
-            .map(|transfers| transfers.status())
-            .unwrap_or_default()
+        self.transfers.as_ref().map(|transfers| transfers.status()).unwrap_or_default()
     }
 
     /// The group's membership as this node knows it. `None` until it is known, and for contracts
@@ -407,16 +404,11 @@ fn transfer_leadership(
     endpoint: &Endpoint,
     replica_handles: Vec<Handle>,
 ) -> BoxFuture<'static, ()> {
-    let round_trip_max = endpoint
-        .round_trips()
-        .into_values()
-        .max()
-        .unwrap_or_default();
+    let round_trip_max = endpoint.round_trips().into_values().max().unwrap_or_default();
     let round_trip = round_trip_max + AwakeGroups::queue_of(replica_handles.len());
     Box::pin(async move {
-        let transfers = replica_handles
-            .iter()
-            .map(|replica| replica.manage(Manage::Transfer(None)));
+        let transfers =
+            replica_handles.iter().map(|replica| replica.manage(Manage::Transfer(None)));
         let _ = timeout(runtime::hand_over_within(round_trip), join_all(transfers)).await;
     })
 }

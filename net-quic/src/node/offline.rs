@@ -27,13 +27,8 @@ use std::{
 const SYMLINKS_MAX: usize = 40;
 
 /// The files in a directory that was formatted but never used.
-const BLANK_DIRECTORY_FILES: [&str; 5] = [
-    "identity",
-    "identity.new",
-    "lock",
-    joins::FILE,
-    joins::TEMP_FILE,
-];
+const BLANK_DIRECTORY_FILES: [&str; 5] =
+    ["identity", "identity.new", "lock", joins::FILE, joins::TEMP_FILE];
 
 /// The data directory of a stopped node. It need not exist. All methods block on the disk.
 #[derive(Clone, Debug)]
@@ -88,17 +83,12 @@ impl OfflineDirectory {
         let file = self.0.join("lock");
         // Lock the directory too, because the lock file may have been deleted while the node runs.
         // Some file systems cannot lock directories.
-        let directory_lock = RealFileSystem
-            .lock_dir(&self.0)
-            .unwrap_or(Some(Box::new(())));
+        let directory_lock = RealFileSystem.lock_dir(&self.0).unwrap_or(Some(Box::new(())));
         match RealFileSystem.lock(&file) {
             Ok(Some(lock)) if directory_lock.is_some() => {
                 Ok(Some(Box::new((lock, directory_lock))))
             }
-            Ok(_) => Err(OpenError::Locked {
-                dir: self.0.clone(),
-            }
-            .into()),
+            Ok(_) => Err(OpenError::Locked { dir: self.0.clone() }.into()),
             // The file belongs to another user, whose node may be running.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 Err(io_error("lock", &file)(error))
@@ -144,10 +134,8 @@ impl OfflineDirectory {
         }
         let archive_path = self.numbered_archive_path(self.archives().len() + 1);
         // The rename becomes durable when formatting syncs the common parent directory.
-        fs::rename(data_dir, &archive_path).map_err(|source| ReplaceError::Rename {
-            dir: data_dir.clone(),
-            source,
-        })?;
+        fs::rename(data_dir, &archive_path)
+            .map_err(|source| ReplaceError::Rename { dir: data_dir.clone(), source })?;
         // A directory from an earlier release may be world-readable, and holds application data.
         let chmod_result = fs::set_permissions(&archive_path, fs::Permissions::from_mode(0o700));
         chmod_result.map_err(io_error("restrict access to", &archive_path))
@@ -168,11 +156,7 @@ impl OfflineDirectory {
             }
             let directory = root.group_directory(group);
             directory.create_if_missing()?;
-            JoinRecord {
-                arrival,
-                assumed_members: members,
-            }
-            .write(&directory)?;
+            JoinRecord { arrival, assumed_members: members }.write(&directory)?;
         }
         Ok(())
     }
@@ -199,11 +183,9 @@ impl OfflineDirectory {
         let root = DataDirectory::on_real_file_system(&self.0);
         bootstrap::verify(&root)?;
         super::old_copy::verify(&root)?;
-        for directory in [
-            root.clone(),
-            root.groups_directory(),
-            root.groups_directory().peer_disks_directory(),
-        ] {
+        for directory in
+            [root.clone(), root.groups_directory(), root.groups_directory().peer_disks_directory()]
+        {
             directory.read_bootstrap_record(GROUP_ZERO, false)?;
             directory.read_subdirectory_records()?;
         }
@@ -218,10 +200,8 @@ impl OfflineDirectory {
             let bootstrap_record = directory.read_bootstrap_record(group, false)?;
             let join_record = JoinRecord::read(&directory)?;
             let limit_result = session_limit::read(&RealFileSystem, &directory.dir);
-            limit_result.map_err(map_io_error(
-                "read",
-                &session_limit::file_path(&directory.dir),
-            ))?;
+            limit_result
+                .map_err(map_io_error("read", &session_limit::file_path(&directory.dir)))?;
             let members = match (bootstrap_record.founders, join_record) {
                 (Founders::Nodes(nodes), _) => Members::new(nodes),
                 (_, Some(join_record)) => Members::new(join_record.assumed_members),
@@ -239,19 +219,12 @@ impl OfflineDirectory {
             }
             replica_disks.insert(group, super::host::identity(disk, bootstrap_record.removed));
         }
-        Ok(Some(IntactDisk {
-            owner,
-            replicas: replica_disks,
-        }))
+        Ok(Some(IntactDisk { owner, replicas: replica_disks }))
     }
 }
 
 fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ReplaceError {
-    move |source| ReplaceError::Io {
-        operation,
-        path: path.to_owned(),
-        source,
-    }
+    move |source| ReplaceError::Io { operation, path: path.to_owned(), source }
 }
 
 /// Everything below `dir` except `lost+found`, each directory after its contents. `None` if a file
@@ -269,10 +242,7 @@ fn blank_contents(dir: &Path) -> io::Result<Option<Vec<PathBuf>>> {
                 return Ok(None);
             };
             contents.extend(nested_contents);
-        } else if !BLANK_DIRECTORY_FILES
-            .iter()
-            .any(|name| entry.file_name() == *name)
-        {
+        } else if !BLANK_DIRECTORY_FILES.iter().any(|name| entry.file_name() == *name) {
             return Ok(None);
         }
         contents.push(entry.path());

@@ -49,11 +49,7 @@ const STORE_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum StoredRecord {
-    Lineages {
-        disk: DiskId,
-        own: Lineage,
-        peers: Vec<(PeerDisk, Lineage)>,
-    },
+    Lineages { disk: DiskId, own: Lineage, peers: Vec<(PeerDisk, Lineage)> },
 }
 
 codec! {
@@ -69,23 +65,17 @@ codec! {
 /// The error that a start would return: [`DiskFailure::OldCopy`], or a file that cannot be read.
 pub fn check_not_old_copy(dir: &Path) -> Result<(), StartError> {
     check_marker(&RealFileSystem, dir)?;
-    LINEAGE_FILE
-        .read::<StoredRecord>(&RealFileSystem, dir)
-        .map(drop)
+    LINEAGE_FILE.read::<StoredRecord>(&RealFileSystem, dir).map(drop)
 }
 
 /// Checks that the record of the starts, if any, is intact.
 pub(super) fn verify(directory: &DataDirectory) -> Result<(), StartError> {
-    LINEAGE_FILE
-        .read::<StoredRecord>(&*directory.files, &directory.dir)
-        .map(drop)
+    LINEAGE_FILE.read::<StoredRecord>(&*directory.files, &directory.dir).map(drop)
 }
 
 fn check_marker(files: &dyn FileSystem, dir: &Path) -> Result<(), StartError> {
-    match (
-        read_text(files, &dir.join(MARKER_FILE))?,
-        read_text(files, &dir.join(ACCEPTANCE_FILE))?,
-    ) {
+    match (read_text(files, &dir.join(MARKER_FILE))?, read_text(files, &dir.join(ACCEPTANCE_FILE))?)
+    {
         (Some(evidence), None) => {
             Err(NodeError::from(old_copy_failure(dir, evidence.trim())).into())
         }
@@ -149,10 +139,7 @@ impl LineageStore {
 
     /// The receiver of the log's reports.
     pub(super) fn completion(self: &Arc<Self>) -> impl Completion + use<> {
-        CountingCompletion {
-            store: Arc::clone(self),
-            inner: self.reports.completion(),
-        }
+        CountingCompletion { store: Arc::clone(self), inner: self.reports.completion() }
     }
 
     /// Adds this start to the stored lineage. Blocks on the disk.
@@ -167,11 +154,9 @@ impl LineageStore {
             position: log.groups().map(|(_, last_lsn)| last_lsn.0).sum(),
         };
         let (mut own_lineage, peers) = match LINEAGE_FILE.read(files, dir)? {
-            Some(StoredRecord::Lineages {
-                disk,
-                own: previous_lineage,
-                peers,
-            }) if disk == log.disk => {
+            Some(StoredRecord::Lineages { disk, own: previous_lineage, peers })
+                if disk == log.disk =>
+            {
                 let own_lineage = previous_lineage.followed_by(start);
                 // The log's files were restored without this one.
                 if let (Relation::Copy(evidence), false) =
@@ -201,10 +186,7 @@ impl LineageStore {
             // the two removals, a marker without the acceptance would stop the node again.
             self.remove_file(MARKER_FILE)?;
             self.remove_file(ACCEPTANCE_FILE)?;
-            tracing::warn!(
-                "the operator has accepted that {} is an old copy",
-                dir.display()
-            );
+            tracing::warn!("the operator has accepted that {} is an old copy", dir.display());
         }
         Ok(())
     }
@@ -253,21 +235,15 @@ impl LineageStore {
     /// Writes what has changed, unless the directory may have another owner. Blocks on the disk.
     fn store(&self) -> io::Result<()> {
         let mut stored_record = lock(&self.stored);
-        let own_lineage = self
-            .witness
-            .own_lineage()
-            .filter(|_| self.witness.is_log_open());
+        let own_lineage = self.witness.own_lineage().filter(|_| self.witness.is_log_open());
         let Some((own_lineage, &disk)) = own_lineage.zip(self.disk.get()) else {
             return Ok(());
         };
         if let Some(evidence) = self.witness.evidence() {
             return self.write_marker(evidence);
         }
-        let current_record = StoredRecord::Lineages {
-            disk,
-            own: own_lineage,
-            peers: self.witness.peers(),
-        };
+        let current_record =
+            StoredRecord::Lineages { disk, own: own_lineage, peers: self.witness.peers() };
         if stored_record.as_ref() != Some(&current_record) {
             LINEAGE_FILE.write(&self.directory, &current_record)?;
             *stored_record = Some(current_record);
@@ -295,9 +271,7 @@ impl<C: Completion> Completion for CountingCompletion<C> {
     fn durable(&self, group: GroupId, lsn: Lsn) {
         // First, because the report releases the messages that this position must cover.
         let previous_lsn = lock(&self.store.durable_lsns).insert(group, lsn);
-        self.store
-            .witness
-            .advance(lsn.0 - previous_lsn.unwrap_or_default().0);
+        self.store.witness.advance(lsn.0 - previous_lsn.unwrap_or_default().0);
         self.inner.durable(group, lsn);
     }
 
@@ -333,27 +307,12 @@ mod tests {
     #[test]
     fn a_file_of_version_1_is_read() {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/node/testdata/version-1");
-        let start = |boot, nonce, position| Start {
-            boot: Boot(boot),
-            nonce,
-            position,
-        };
+        let start = |boot, nonce, position| Start { boot: Boot(boot), nonce, position };
         let mut own_lineage = Lineage::new(start(1, 11, 0)).followed_by(start(2, 12, 60));
         let mut peer_lineage = Lineage::new(start(4, 13, 5));
-        (
-            own_lineage.position,
-            peer_lineage.position,
-            peer_lineage.generation,
-        ) = (90, 6, 1);
+        (own_lineage.position, peer_lineage.position, peer_lineage.generation) = (90, 6, 1);
         let (disk, peers) = (DiskId(7), vec![((NodeId(3), DiskId(8)), peer_lineage)]);
         let stored_record = LINEAGE_FILE.read(&RealFileSystem, &dir).unwrap();
-        assert_eq!(
-            stored_record,
-            Some(StoredRecord::Lineages {
-                disk,
-                own: own_lineage,
-                peers
-            })
-        );
+        assert_eq!(stored_record, Some(StoredRecord::Lineages { disk, own: own_lineage, peers }));
     }
 }

@@ -112,11 +112,8 @@ impl Participation {
 
     /// Waits briefly for bootstrap and startup. Returns whether the replica is still cut off.
     pub(super) async fn is_cut_off_after_waiting(&self) -> bool {
-        let _ = timeout(
-            BOOTSTRAP_WAIT_TIMEOUT,
-            self.bootstrap.wait_until_released(self.group),
-        )
-        .await;
+        let _ =
+            timeout(BOOTSTRAP_WAIT_TIMEOUT, self.bootstrap.wait_until_released(self.group)).await;
         self.isolation.wait_for_startup(&self.watch).await;
         self.is_cut_off()
     }

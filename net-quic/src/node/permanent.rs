@@ -56,9 +56,8 @@ pub(super) fn check(
     let stored_settings = read(&*directory.files, &directory.dir)?.unwrap_or_default();
     let stored_application = application::name_from_settings(&stored_settings);
     let mismatch = stored_settings.iter().find_map(|(name, stored_value)| {
-        let configured_value = settings
-            .get(name)
-            .filter(|configured_value| *configured_value != stored_value)?;
+        let configured_value =
+            settings.get(name).filter(|configured_value| *configured_value != stored_value)?;
         if [application::KIND_SETTING, application::NAME_SETTING].contains(&name.as_str()) {
             return Some(StartError::OtherApplication {
                 dir: directory.dir.clone(),
@@ -89,14 +88,10 @@ pub(super) fn store(
     permanent_settings.retain(|name, _| is_permanent(name));
     let stored_settings = check(directory, settings, has_records)?;
     // A rollback to a program without a name must not erase the recorded one.
-    if let Some(application_name) = stored_settings
-        .get(application::NAME_SETTING)
-        .filter(|_| has_records)
+    if let Some(application_name) =
+        stored_settings.get(application::NAME_SETTING).filter(|_| has_records)
     {
-        permanent_settings.insert(
-            application::NAME_SETTING.to_owned(),
-            application_name.clone(),
-        );
+        permanent_settings.insert(application::NAME_SETTING.to_owned(), application_name.clone());
     }
     if stored_settings == permanent_settings {
         return Ok(());
@@ -105,10 +100,7 @@ pub(super) fn store(
     match SETTINGS_FILE.write(directory, &StoredRecord::Settings { values }) {
         // An upgraded node must start in order to free space. Its next start tries again.
         Err(error) if is_disk_full(&error) && has_records => Ok(()),
-        result => result.map_err(map_io_error(
-            "write",
-            &directory.dir.join(SETTINGS_FILE.name),
-        )),
+        result => result.map_err(map_io_error("write", &directory.dir.join(SETTINGS_FILE.name))),
     }
 }
 
@@ -121,9 +113,6 @@ mod tests {
     fn a_file_of_version_1_is_read() {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/node/testdata/version-1");
         let stored_settings = read(&RealFileSystem, &dir).unwrap().unwrap();
-        assert_eq!(
-            [&stored_settings["alpha"], &stored_settings["phase1"]],
-            ["16", "majority"]
-        );
+        assert_eq!([&stored_settings["alpha"], &stored_settings["phase1"]], ["16", "majority"]);
     }
 }

@@ -66,9 +66,8 @@ impl PreferenceState {
     ) -> Option<NodeId> {
         self.follower_checks = 0;
         let catch_up_target = self.previous_last_index.replace(last_index);
-        let checks_needed = STABLE_CHECKS
-            .saturating_mul(1 << self.transfer_count.min(10))
-            .min(STABLE_CHECKS_MAX);
+        let checks_needed =
+            STABLE_CHECKS.saturating_mul(1 << self.transfer_count.min(10)).min(STABLE_CHECKS_MAX);
         let (mut caught_up_checks, mut stable_peers) = (SortedMap::new(), Vec::new());
         for peer in voters {
             // Compare with the previous check's last index, which a healthy follower reaches under
@@ -78,11 +77,7 @@ impl PreferenceState {
             if !has_caught_up {
                 continue;
             }
-            let check_count = self
-                .caught_up_checks
-                .get(&peer.node)
-                .copied()
-                .unwrap_or_default();
+            let check_count = self.caught_up_checks.get(&peer.node).copied().unwrap_or_default();
             let check_count = check_count.saturating_add(1);
             caught_up_checks.insert(peer.node, check_count);
             // A hung node may stay connected for a while, so require activity. A healthy node on a
@@ -145,12 +140,7 @@ pub(super) struct Preferences {
 
 impl Preferences {
     fn with<T>(&self, access: impl FnOnce(&mut PreferenceState) -> T) -> T {
-        access(
-            &mut self
-                .preference
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner),
-        )
+        access(&mut self.preference.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Waits until the weights or the node's status change, so that thousands of idle groups do not
@@ -199,9 +189,7 @@ impl Preferences {
                 }
                 let membership = membership.borrow().clone();
                 let is_voter = |peer: &&PeerView| {
-                    membership
-                        .as_ref()
-                        .is_none_or(|membership| membership.is_voter(peer.node))
+                    membership.as_ref().is_none_or(|membership| membership.is_voter(peer.node))
                 };
                 let round_trips_by_peer = round_trips();
                 let voters = view.peers.iter().filter(is_voter);
@@ -216,10 +204,7 @@ impl Preferences {
                 };
                 // A node with a full disk would transfer leadership back.
                 if let Some(transfers) = &transfers
-                    && transfers
-                        .query_free_space([successor])
-                        .await
-                        .get(&successor)
+                    && transfers.query_free_space([successor]).await.get(&successor)
                         == Some(&Some(false))
                 {
                     tracing::debug!(to = %successor, "not transferring leadership to the preferred node: its disk is full");
@@ -298,10 +283,7 @@ mod tests {
     }
 
     fn preferring(node: u16) -> PreferenceState {
-        PreferenceState {
-            weights: [(NodeId(node), 1)].into(),
-            ..PreferenceState::default()
-        }
+        PreferenceState { weights: [(NodeId(node), 1)].into(), ..PreferenceState::default() }
     }
 
     /// Returns the number of checks until the transfer to node 3, which lags by `lag` entries.
@@ -320,10 +302,7 @@ mod tests {
         let mut preference = preferring(3);
         let mut checks = (0..=STABLE_CHECKS)
             .map(|_| preference.on_leader_check(LOCAL_NODE, Index::ZERO, &[peer(3, 0)]));
-        assert_eq!(
-            checks.position(|to| to == Some(NodeId(3))),
-            Some(STABLE_CHECKS as usize)
-        );
+        assert_eq!(checks.position(|to| to == Some(NodeId(3))), Some(STABLE_CHECKS as usize));
     }
 
     /// Rounding up would count a status per second as two checks, and halve the 15 minutes.
@@ -340,24 +319,14 @@ mod tests {
     fn a_preferred_node_leads_once_it_has_kept_up_for_a_while() {
         // Under load no follower ever has the newest entry. Having the entries of the previous
         // check is enough.
-        assert_eq!(
-            checks_until_transfer(&mut preferring(3), 50),
-            Some(STABLE_CHECKS + 1)
-        );
-        assert_eq!(
-            checks_until_transfer(&mut preferring(3), 500),
-            None,
-            "it is behind"
-        );
+        assert_eq!(checks_until_transfer(&mut preferring(3), 50), Some(STABLE_CHECKS + 1));
+        assert_eq!(checks_until_transfer(&mut preferring(3), 500), None, "it is behind");
     }
 
     #[test]
     fn leadership_is_not_transferred_to_an_equal_or_lower_priority() {
         assert_eq!(checks_until_transfer(&mut preferring(1), 0), None);
-        assert_eq!(
-            checks_until_transfer(&mut PreferenceState::default(), 0),
-            None
-        );
+        assert_eq!(checks_until_transfer(&mut PreferenceState::default(), 0), None);
     }
 
     #[test]
@@ -382,10 +351,7 @@ mod tests {
             preference.on_follower_check();
         }
         (0..STABLE_CHECKS_MAX).for_each(|_| preference.on_follower_check());
-        assert_eq!(
-            checks_until_transfer(&mut preference, 0),
-            Some(STABLE_CHECKS + 1)
-        );
+        assert_eq!(checks_until_transfer(&mut preference, 0), Some(STABLE_CHECKS + 1));
     }
 
     /// Otherwise the best node would be asked forever, while the least preferred one kept leading.
@@ -424,18 +390,13 @@ mod tests {
         (1..=5 * STABLE_CHECKS).find(|check| {
             let mut preferred_peer = peer(3, 100);
             preferred_peer.active = Some(is_responsive(*check));
-            preference
-                .on_leader_check(LOCAL_NODE, Index(100), &[preferred_peer])
-                .is_some()
+            preference.on_leader_check(LOCAL_NODE, Index(100), &[preferred_peer]).is_some()
         })
     }
 
     #[test]
     fn a_node_that_is_active_at_every_third_check_leads_and_a_hung_node_does_not() {
-        assert_eq!(
-            transfer_check(|check| check % 3 == 0),
-            Some(STABLE_CHECKS + 2)
-        );
+        assert_eq!(transfer_check(|check| check % 3 == 0), Some(STABLE_CHECKS + 2));
         assert_eq!(transfer_check(|_| false), None);
     }
 }

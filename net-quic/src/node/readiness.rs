@@ -19,10 +19,7 @@ pub(super) fn check_disk(counts: &Counts) -> Result<(), String> {
     if write_age < DISK_HANG_THRESHOLD || NodeBug::ReadyWithHungDisk.is_planted() {
         return Ok(());
     }
-    Err(format!(
-        "a disk write has been pending for {} s",
-        write_age.as_secs()
-    ))
+    Err(format!("a disk write has been pending for {} s", write_age.as_secs()))
 }
 
 /// The connections without which a replica is not ready.
@@ -69,9 +66,7 @@ impl RequiredPeers {
             Dependency::majority("a majority of the voters", voters).check(is_reachable)
         };
         let voter_sets = [&members.voters[..], &members.outgoing[..]].into_iter();
-        voter_sets
-            .filter(|voters| !is_exempt && !voters.is_empty())
-            .try_for_each(has_majority)
+        voter_sets.filter(|voters| !is_exempt && !voters.is_empty()).try_for_each(has_majority)
     }
 }
 
@@ -82,22 +77,14 @@ mod tests {
 
     #[test]
     fn a_known_leader_is_not_enough_without_a_majority() {
-        let member = |node| Member {
-            node: NodeId(node),
-            disk: DiskId(1),
-            context: bytes::Bytes::new(),
-        };
-        let membership = Membership {
-            voters: (1..=5).map(member).collect(),
-            ..Membership::default()
-        };
+        let member =
+            |node| Member { node: NodeId(node), disk: DiskId(1), context: bytes::Bytes::new() };
+        let membership =
+            Membership { voters: (1..=5).map(member).collect(), ..Membership::default() };
         let members = Members::new((1..=5).map(NodeId)).unwrap();
         let raft_peers = RequiredPeers::new::<raft::Raft>(&Default::default(), &members, NodeId(1));
-        let flexible_options = multipaxos::Options {
-            phase1: Some(4),
-            phase2: Some(2),
-            ..Default::default()
-        };
+        let flexible_options =
+            multipaxos::Options { phase1: Some(4), phase2: Some(2), ..Default::default() };
         let flexible_peers =
             RequiredPeers::new::<multipaxos::MultiPaxos>(&flexible_options, &members, NodeId(1));
         // Node 1 leads, and node 6 is a learner.

@@ -56,13 +56,7 @@ pub async fn start_replica<A: LogProtocol, S: StateMachine + Send + 'static>(
     let (dedicated_host, plan, protocol_options) = DedicatedHost::open(settings).await?;
     let host = &dedicated_host.host;
     let start_result = host
-        .start_machine(
-            plan,
-            protocol_options,
-            limits,
-            machine,
-            Wiring::connect_group_zero,
-        )
+        .start_machine(plan, protocol_options, limits, machine, Wiring::connect_group_zero)
         .await;
     dedicated_host.finish(start_result.is_ok()).await;
     start_result

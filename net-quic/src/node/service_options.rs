@@ -71,10 +71,8 @@ pub(crate) async fn start_participant<A: Runnable<Request = Request, Event = Eve
     resource: impl Resource + 'static,
 ) -> Result<RunningNode<A>, StartError> {
     let make_service = |options: &A::Options, members: &Members, node, _: Boot| {
-        let (option_limits, mut used_limits) = (
-            requested_limits::<A>(options, members, node),
-            atomic_commit::Limits::default(),
-        );
+        let (option_limits, mut used_limits) =
+            (requested_limits::<A>(options, members, node), atomic_commit::Limits::default());
         let mut calls_max = TRANSACTIONS_MAX;
         if let Some(ServiceLimits::Commit(limits)) = option_limits
             && limits.calls_max != used_limits.calls_max

@@ -77,12 +77,7 @@ pub(crate) fn read(files: &dyn FileSystem, dir: &Path) -> io::Result<Option<usiz
 /// # Errors
 /// On an I/O error.
 pub(crate) fn write(files: &dyn FileSystem, dir: &Path, sessions_max: usize) -> io::Result<()> {
-    replace_file(
-        files,
-        dir,
-        (FILE, TEMP_FILE),
-        format_limit(sessions_max).as_bytes(),
-    )
+    replace_file(files, dir, (FILE, TEMP_FILE), format_limit(sessions_max).as_bytes())
 }
 
 /// A starting replica's session limit, which may still have to be learned and persisted.
@@ -133,12 +128,8 @@ pub(super) async fn create_service<S: StateMachine + 'static>(
     if limit_query.is_none() {
         limit.accept_messages();
     }
-    let pending_limit = PendingLimit {
-        limits,
-        limit: Arc::new(limit),
-        query: limit_query,
-        save_directory,
-    };
+    let pending_limit =
+        PendingLimit { limits, limit: Arc::new(limit), query: limit_query, save_directory };
     Ok((replica, watch, pending_limit))
 }
 

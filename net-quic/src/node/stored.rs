@@ -32,17 +32,11 @@ fn logged_groups(log: &Inspection) -> impl Iterator<Item = GroupId> {
         let released_before = released_lsns.get(group);
         released_before.is_none_or(|released_before| last_lsn >= released_before)
     };
-    last_lsns
-        .into_iter()
-        .filter(is_retained)
-        .map(|(group, _)| group)
+    last_lsns.into_iter().filter(is_retained).map(|(group, _)| group)
 }
 
 fn data_directory(log: &Inspection) -> DataDirectory {
-    DataDirectory {
-        files: Arc::new(RealFileSystem),
-        dir: log.dir.clone(),
-    }
+    DataDirectory { files: Arc::new(RealFileSystem), dir: log.dir.clone() }
 }
 
 /// The groups other than group 0 that have data in a node's directory. Log records alone are
@@ -77,10 +71,8 @@ pub fn check_stored<A: Runnable>(
     options: &A::Options,
 ) -> Result<(), StartError> {
     super::check_not_old_copy(&log.dir)?;
-    let expected_bootstrap = ExpectedBootstrap {
-        protocol: A::NAME,
-        initial_members: initial_members.clone(),
-    };
+    let expected_bootstrap =
+        ExpectedBootstrap { protocol: A::NAME, initial_members: initial_members.clone() };
     let groups_with_records: Vec<_> = logged_groups(log).collect();
     let settings = super::cluster_settings::<A>(options);
     for group in groups {
@@ -131,18 +123,13 @@ pub fn stored_members<A: Runnable>(
     let history = recover_history::<A>(log, group, initial_members, options).ok()??;
     let last_appended_membership = history.runs.iter().flat_map(Run::memberships).last();
     let snapshot_membership = || Some(history.snapshot.as_ref()?.newest().1.clone());
-    let Some(newest_membership) = last_appended_membership
-        .map(|(_, members)| members)
-        .or_else(snapshot_membership)
+    let Some(newest_membership) =
+        last_appended_membership.map(|(_, members)| members).or_else(snapshot_membership)
     else {
         return Some(initial_members.iter().collect());
     };
-    let members = [
-        newest_membership.voters,
-        newest_membership.outgoing,
-        newest_membership.learners,
-    ]
-    .concat();
+    let members =
+        [newest_membership.voters, newest_membership.outgoing, newest_membership.learners].concat();
     Some(members.iter().map(|member| member.node).collect())
 }
 

@@ -94,9 +94,7 @@ impl Timekeeper {
     /// A lost tick needs no retry, because each one carries the total time.
     async fn propose_tick(&mut self, command: Bytes) {
         self.sequence += 1;
-        let response = self
-            .handle
-            .call(self.client, Sequence(self.sequence), command);
+        let response = self.handle.call(self.client, Sequence(self.sequence), command);
         if response.await == Answer::Refused(Refusal::SessionExpired) {
             self.is_session_open = false;
         }

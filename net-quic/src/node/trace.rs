@@ -36,10 +36,7 @@ impl RequestTrace {
             index = Empty,
             leader = Empty,
         );
-        (!span.is_disabled()).then(|| Self {
-            span,
-            started_at: Instant::now(),
-        })
+        (!span.is_disabled()).then(|| Self { span, started_at: Instant::now() })
     }
 
     /// Records the leader and the applied index, which is that of the request or a later one.

@@ -42,9 +42,7 @@ pub struct ClusterCa {
 
 impl std::fmt::Debug for ClusterCa {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ClusterCa")
-            .field("cluster", &self.cluster)
-            .finish_non_exhaustive()
+        f.debug_struct("ClusterCa").field("cluster", &self.cluster).finish_non_exhaustive()
     }
 }
 
@@ -60,11 +58,7 @@ impl ClusterCa {
         set_validity(&mut params, now - CLOCK_SKEW_ALLOWANCE, now + 40 * VALIDITY);
         params.serial_number = Some(random_serial()?);
         let certificate = params.self_signed(&key)?.into();
-        Ok(Self {
-            cluster,
-            certificate,
-            key,
-        })
+        Ok(Self { cluster, certificate, key })
     }
 
     /// Issues a certificate with a new key, valid for [`VALIDITY`] from now.
@@ -123,14 +117,8 @@ impl ClusterCa {
         // saved copy.
         if certificate_info.cluster != self.cluster || certificate_info.role == Role::Authority {
             return Err(NetError::WrongIdentity {
-                found: format!(
-                    "{} of cluster {}",
-                    certificate_info.role, certificate_info.cluster
-                ),
-                expected: format!(
-                    "a node, a client or an operator of cluster {}",
-                    self.cluster
-                ),
+                found: format!("{} of cluster {}", certificate_info.role, certificate_info.cluster),
+                expected: format!("a node, a client or an operator of cluster {}", self.cluster),
             });
         }
         let key_pair = KeyPair::try_from(&identity::read_private_key(key_file)?);
@@ -157,9 +145,8 @@ impl ClusterCa {
             (Path::new("ca.pem"), not_before_of(&self.certificate)?),
             (directory, directory_mtime.unwrap_or(valid_since)),
         ];
-        let not_yet_valid = validity_starts
-            .into_iter()
-            .find(|(_, valid_from)| *valid_from > now + CLOCK_LAG_MAX);
+        let not_yet_valid =
+            validity_starts.into_iter().find(|(_, valid_from)| *valid_from > now + CLOCK_LAG_MAX);
         if let Some((file, valid_from)) = not_yet_valid {
             return Err(NetError::ClockBehind {
                 file: file.to_owned(),
@@ -170,11 +157,8 @@ impl ClusterCa {
         // Never move `not_before` forward: with a fast local clock, a valid certificate would be
         // replaced by one that other nodes reject as not yet valid.
         let not_before = valid_since.min(now - CLOCK_SKEW_ALLOWANCE);
-        let new_certificate = self.sign(
-            certificate_info.role,
-            &key_pair,
-            (not_before, now + validity),
-        )?;
+        let new_certificate =
+            self.sign(certificate_info.role, &key_pair, (not_before, now + validity))?;
         // Preserve the file's other blocks, which may include the only copy of the key.
         let (other_pem_blocks, has_key) =
             pem_file::blocks_except_first_certificate(certificate_file)?;
@@ -372,9 +356,8 @@ impl ClusterCa {
         let old_certificate = trusted_cas.first().ok_or(NameError::Unparsable)?;
         let new_ca = Self::generate(Name::of(old_certificate)?.cluster)?;
         trusted_cas.push(new_ca.certificate.clone());
-        let blocks = trusted_cas
-            .iter()
-            .map(|certificate| identity::encode_pem("CERTIFICATE", certificate));
+        let blocks =
+            trusted_cas.iter().map(|certificate| identity::encode_pem("CERTIFICATE", certificate));
         // Write the key last, so that the old CA stays usable if this is interrupted.
         identity::write_atomically(&ca_file, &blocks.collect::<String>(), 0o644)?;
         new_ca.save_key(directory)?;
@@ -399,16 +382,11 @@ impl ClusterCa {
                 candidate.public_key().raw == key.subject_public_key_info()
             })
         });
-        let certificate = matching_certificates.next().ok_or(NetError::OtherKey {
-            file: ca_file,
-            key: key_file,
-        })?;
+        let certificate = matching_certificates
+            .next()
+            .ok_or(NetError::OtherKey { file: ca_file, key: key_file })?;
         let cluster = Name::of(&certificate)?.cluster;
-        Ok(Self {
-            cluster,
-            certificate,
-            key,
-        })
+        Ok(Self { cluster, certificate, key })
     }
 }
 
@@ -435,10 +413,8 @@ fn is_revoked(
     }
     let description = "list of revoked certificates";
     let blocks = pem_file::read_matching_blocks(crl_file, pem_file::CRL_LABELS, description)?;
-    let crls: Vec<_> = blocks
-        .into_iter()
-        .map(|(_, der)| CertificateRevocationListDer::from(der))
-        .collect();
+    let crls: Vec<_> =
+        blocks.into_iter().map(|(_, der)| CertificateRevocationListDer::from(der)).collect();
     // An interrupted `certs --replace` leaves the leaked key next to a new certificate. That command
     // appends the revoked certificates to the file; other tools write only the CRL.
     let mut candidates = identity::read_certificates(crl_file).unwrap_or_default();
@@ -498,10 +474,8 @@ fn archive_replaced(
 /// another CA of the same cluster.
 fn ca_params(cluster: ClusterId, key: &KeyPair) -> CertificateParams {
     let digest = ring::digest::digest(&ring::digest::SHA256, key.public_key_raw());
-    let fingerprint: String = digest.as_ref()[..8]
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let fingerprint: String =
+        digest.as_ref()[..8].iter().map(|byte| format!("{byte:02x}")).collect();
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.distinguished_name = common_name(&format!("consensus cluster {cluster} {fingerprint}"));
@@ -528,9 +502,7 @@ fn generate_key() -> Result<KeyPair, NetError> {
 
 fn random_serial() -> Result<SerialNumber, NetError> {
     let mut bytes: [u8; 16] = crate::random::bytes().map_err(|error| {
-        NetError::Tls(format!(
-            "the operating system has no random numbers: {error}"
-        ))
+        NetError::Tls(format!("the operating system has no random numbers: {error}"))
     })?;
     bytes[0] &= 0x7f;
     Ok(SerialNumber::from_slice(&bytes))

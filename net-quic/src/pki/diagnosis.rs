@@ -17,10 +17,7 @@ pub(super) fn explain_certificate_error(error: &Error) -> String {
     let error = match error {
         Error::InvalidCertificate(error) => error,
         Error::InvalidCertRevocationList(error) => {
-            return format!(
-                "its CA's revocation list is unusable: {}",
-                explain_crl_error(error)
-            );
+            return format!("its CA's revocation list is unusable: {}", explain_crl_error(error));
         }
         error => return error.to_string(),
     };
@@ -42,8 +39,7 @@ pub(super) fn explain_certificate_error(error: &Error) -> String {
             );
         }
         E::UnsupportedSignatureAlgorithmContext {
-            signature_algorithm_id: algorithm_id,
-            ..
+            signature_algorithm_id: algorithm_id, ..
         }
         | E::UnsupportedSignatureAlgorithmForPublicKeyContext {
             signature_algorithm_id: algorithm_id,
@@ -93,8 +89,7 @@ pub(super) fn explain_crl_error(error: &CertRevocationListError) -> String {
     use CertRevocationListError as E;
     let text = match error {
         E::UnsupportedSignatureAlgorithmContext {
-            signature_algorithm_id: algorithm_id,
-            ..
+            signature_algorithm_id: algorithm_id, ..
         }
         | E::UnsupportedSignatureAlgorithmForPublicKeyContext {
             signature_algorithm_id: algorithm_id,

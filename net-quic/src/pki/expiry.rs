@@ -11,11 +11,8 @@ use tokio::{
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// How long before expiry each warning is logged.
-const WARNING_THRESHOLDS: [Duration; 3] = [
-    Duration::from_secs(30 * DAY.as_secs()),
-    Duration::from_secs(7 * DAY.as_secs()),
-    DAY,
-];
+const WARNING_THRESHOLDS: [Duration; 3] =
+    [Duration::from_secs(30 * DAY.as_secs()), Duration::from_secs(7 * DAY.as_secs()), DAY];
 
 /// Returns the delay until the next warning (zero if it is due now) and that warning's threshold.
 /// `remaining_validity` is the remaining lifetime, and `last_threshold` the threshold of the last warning.
@@ -30,10 +27,8 @@ fn next_warning(
         last_threshold.is_none_or(|last_threshold| *threshold < last_threshold)
     });
     // If several warnings are due, log only the most urgent.
-    let due_threshold = WARNING_THRESHOLDS
-        .into_iter()
-        .rev()
-        .find(|threshold| remaining_validity <= *threshold);
+    let due_threshold =
+        WARNING_THRESHOLDS.into_iter().rev().find(|threshold| remaining_validity <= *threshold);
     match due_threshold {
         Some(due_threshold)
             if last_threshold.is_none_or(|last_threshold| due_threshold < last_threshold) =>
@@ -55,9 +50,8 @@ pub(crate) async fn warn_before_expiry(
     let mut last_threshold = None;
     loop {
         let not_after = *expiry.borrow_and_update();
-        let remaining_validity = not_after
-            .duration_since(platform::wall_clock())
-            .unwrap_or_default();
+        let remaining_validity =
+            not_after.duration_since(platform::wall_clock()).unwrap_or_default();
         let warning = next_warning(remaining_validity, last_threshold);
         // The wall clock can jump, so read it again at least once a day.
         let delay = warning.map_or(DAY, |(delay, _)| delay.min(DAY));
@@ -107,13 +101,7 @@ mod tests {
 
     #[test]
     fn wrong_clock_reading_suppresses_no_later_warning() {
-        assert_eq!(
-            next_warning(60 * DAY, Some(DAY)),
-            Some((30 * DAY, 30 * DAY))
-        );
-        assert_eq!(
-            next_warning(5 * DAY, Some(DAY)),
-            Some((Duration::ZERO, 7 * DAY))
-        );
+        assert_eq!(next_warning(60 * DAY, Some(DAY)), Some((30 * DAY, 30 * DAY)));
+        assert_eq!(next_warning(5 * DAY, Some(DAY)), Some((Duration::ZERO, 7 * DAY)));
     }
 }

@@ -81,11 +81,7 @@ impl Name {
         };
         let (cluster, role) =
             parse_uri(uri).ok_or_else(|| NameError::Malformed(format!("consensus://{uri}")))?;
-        Ok(Self {
-            cluster,
-            role,
-            not_after: not_after_of(&parsed_certificate),
-        })
+        Ok(Self { cluster, role, not_after: not_after_of(&parsed_certificate) })
     }
 }
 
@@ -99,28 +95,21 @@ fn not_after_of(certificate: &X509Certificate<'_>) -> SystemTime {
 /// it was renewed, the later expiry counts, since verifiers pick the valid certificate.
 fn chain_expiry(chain: &[CertificateDer<'_>], trust: &[CertificateDer<'_>]) -> Option<SystemTime> {
     fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
-        X509Certificate::from_der(der)
-            .ok()
-            .map(|(_, parsed)| parsed)
+        X509Certificate::from_der(der).ok().map(|(_, parsed)| parsed)
     }
     let trusted_cas: Vec<_> = trust.iter().filter_map(parse).collect();
     let leaf = parse(chain.first()?)?;
     let intermediates: Vec<_> = chain.iter().skip(1).filter_map(parse).collect();
     let mut unvisited_certificates: Vec<_> = intermediates.iter().collect();
     let (mut earliest_expiry, mut issuer) = (not_after_of(&leaf), leaf.issuer().as_raw());
-    while !trusted_cas
-        .iter()
-        .any(|candidate| candidate.subject().as_raw() == issuer)
-    {
+    while !trusted_cas.iter().any(|candidate| candidate.subject().as_raw() == issuer) {
         // Visit each certificate only once: a root is its own issuer and would loop forever.
         let is_issuer = |candidate: &&X509Certificate<'_>| candidate.subject().as_raw() == issuer;
-        let (issuers, non_issuers) = unvisited_certificates
-            .into_iter()
-            .partition::<Vec<_>, _>(is_issuer);
+        let (issuers, non_issuers) =
+            unvisited_certificates.into_iter().partition::<Vec<_>, _>(is_issuer);
         unvisited_certificates = non_issuers;
-        let Some(issuer_certificate) = issuers
-            .into_iter()
-            .max_by_key(|candidate| not_after_of(candidate))
+        let Some(issuer_certificate) =
+            issuers.into_iter().max_by_key(|candidate| not_after_of(candidate))
         else {
             break;
         };
@@ -198,13 +187,8 @@ impl Identity {
         trust: Vec<CertificateDer<'static>>,
     ) -> Result<Self, NetError> {
         let leaf = chain.first().ok_or(NameError::Unparsable)?;
-        let identity = Self {
-            name: Name::of(leaf)?,
-            chain,
-            key,
-            trust: Vec::new(),
-            crls: Vec::new(),
-        };
+        let identity =
+            Self { name: Name::of(leaf)?, chain, key, trust: Vec::new(), crls: Vec::new() };
         Ok(identity.trusting(trust))
     }
 
@@ -219,10 +203,8 @@ impl Identity {
         key_file: &Path,
         trust_file: &Path,
     ) -> Result<Self, NetError> {
-        let (chain, authorities) = (
-            read_certificates(certificate_file)?,
-            read_certificates(trust_file)?,
-        );
+        let (chain, authorities) =
+            (read_certificates(certificate_file)?, read_certificates(trust_file)?);
         let identity = Self::new(chain, read_private_key(key_file)?, authorities);
         let identity = identity.map_err(|error| match error {
             NetError::NotOurs(source) => NetError::NotOurs(NameError::InFile {
@@ -260,10 +242,7 @@ impl Identity {
         ];
         let read_errors: Vec<_> = possible_errors.into_iter().flatten().collect();
         if read_errors.is_empty() {
-            return Self::load(certificate_file, key_file, trust_file)
-                .err()
-                .into_iter()
-                .collect();
+            return Self::load(certificate_file, key_file, trust_file).err().into_iter().collect();
         }
         read_errors
     }
@@ -362,16 +341,10 @@ impl Identity {
 pub(crate) fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, NetError> {
     let blocks = pem_file::read_matching_blocks(file, pem_file::CERTIFICATE_LABELS, "certificate")?;
     let certificates =
-        blocks
-            .into_iter()
-            .map(|(line, der)| match X509Certificate::from_der(&der) {
-                Ok(([], _)) => Ok(der.into()),
-                _ => Err(pem_file::error_at_line(
-                    file,
-                    line,
-                    "this is not a certificate",
-                )),
-            });
+        blocks.into_iter().map(|(line, der)| match X509Certificate::from_der(&der) {
+            Ok(([], _)) => Ok(der.into()),
+            _ => Err(pem_file::error_at_line(file, line, "this is not a certificate")),
+        });
     certificates.collect()
 }
 
@@ -384,19 +357,14 @@ pub(crate) fn read_private_key(file: &Path) -> Result<PrivateKeyDer<'static>, Ne
         let file = file.to_owned();
         return Err(NetError::KeyExposed { file, mode });
     }
-    let missing_key_error = || NetError::Pem {
-        file: file.to_owned(),
-        what: "private key",
-    };
+    let missing_key_error = || NetError::Pem { file: file.to_owned(), what: "private key" };
     let blocks = match pem_file::read(file)? {
         pem_file::Content::Der(der) => {
             return PrivateKeyDer::try_from(der).map_err(|_| missing_key_error());
         }
         pem_file::Content::Blocks(blocks) => blocks,
     };
-    let keys = blocks
-        .into_iter()
-        .filter(|block| block.label.ends_with("PRIVATE KEY"));
+    let keys = blocks.into_iter().filter(|block| block.label.ends_with("PRIVATE KEY"));
     let keys: Vec<_> = keys.collect();
     let reject = |line, problem| Err(pem_file::error_at_line(file, line, problem));
     match &keys[..] {
@@ -455,21 +423,13 @@ pub(crate) fn write_atomically(file: &Path, text: &str, mode: u32) -> Result<(),
     let old_metadata = fs::metadata(&target).ok();
     let try_write = || {
         let mut options = fs::OpenOptions::new();
-        let temp_file = options
-            .write(true)
-            .create_new(true)
-            .mode(mode)
-            .open(&temp_path)?;
+        let temp_file = options.write(true).create_new(true).mode(mode).open(&temp_path)?;
         let is_group_preserved = old_metadata
             .as_ref()
             .is_none_or(|old_metadata| fchown(&temp_file, None, Some(old_metadata.gid())).is_ok());
         // If the group could not be preserved, do not pass its permissions on to another group.
         let is_world_accessible = mode & 0o007 != 0;
-        let mode = if is_group_preserved || is_world_accessible {
-            mode
-        } else {
-            mode & 0o700
-        };
+        let mode = if is_group_preserved || is_world_accessible { mode } else { mode & 0o700 };
         // Set the mode explicitly, because the umask applied at creation.
         temp_file.set_permissions(fs::Permissions::from_mode(mode))?;
         if !is_exposed(mode) {
@@ -482,11 +442,7 @@ pub(crate) fn write_atomically(file: &Path, text: &str, mode: u32) -> Result<(),
     };
     try_write().map_err(|source| {
         let _ = fs::remove_file(&temp_path);
-        NetError::File {
-            what: "write",
-            file: file.to_owned(),
-            source,
-        }
+        NetError::File { what: "write", file: file.to_owned(), source }
     })
 }
 
@@ -514,9 +470,7 @@ mod tests {
         let mut params = CertificateParams::default();
         let mut issuer_params = params.clone();
         params.distinguished_name.push(DnType::CommonName, name);
-        issuer_params
-            .distinguished_name
-            .push(DnType::CommonName, issuer);
+        issuer_params.distinguished_name.push(DnType::CommonName, issuer);
         params.not_after = rcgen::date_time_ymd(expiry_year, 1, 1);
         let name = identity_uri(ClusterId(7), Role::Client).try_into().unwrap();
         params.subject_alt_names = vec![SanType::URI(name)];
@@ -533,29 +487,16 @@ mod tests {
         let [old_intermediate, renewed_intermediate] =
             [2020, 2050].map(|year| certificate("between", "root", year));
         let expiry_of = |candidate| Name::of(candidate).unwrap().not_after;
-        let chain = vec![
-            leaf.clone(),
-            old_intermediate,
-            renewed_intermediate.clone(),
-            root.clone(),
-        ];
+        let chain =
+            vec![leaf.clone(), old_intermediate, renewed_intermediate.clone(), root.clone()];
         let expiry_when_trusting = |trusted_ca: &CertificateDer<'static>| {
             let key = PrivatePkcs8KeyDer::from(Vec::new()).into();
             let identity = Identity::new(chain.clone(), key, vec![trusted_ca.clone()]);
             identity.unwrap().name().not_after
         };
-        assert_eq!(
-            expiry_when_trusting(&root),
-            expiry_of(&renewed_intermediate)
-        );
-        assert_eq!(
-            expiry_when_trusting(&other_root),
-            expiry_of(&renewed_intermediate)
-        );
+        assert_eq!(expiry_when_trusting(&root), expiry_of(&renewed_intermediate));
+        assert_eq!(expiry_when_trusting(&other_root), expiry_of(&renewed_intermediate));
         // Verifiers ignore the rest of the chain once they reach a trusted CA.
-        assert_eq!(
-            expiry_when_trusting(&renewed_intermediate),
-            expiry_of(&leaf)
-        );
+        assert_eq!(expiry_when_trusting(&renewed_intermediate), expiry_of(&leaf));
     }
 }

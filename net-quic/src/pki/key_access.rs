@@ -11,12 +11,7 @@ pub(super) fn is_private(key_metadata: &Metadata) -> bool {
         let mut groups = getgroups().into_iter().flatten().chain([getegid()]);
         groups.any(|group| group.as_raw() == key_metadata.gid())
     };
-    is_acceptable_mode(
-        key_metadata.mode(),
-        key_metadata.uid(),
-        geteuid().as_raw(),
-        is_own_group,
-    )
+    is_acceptable_mode(key_metadata.mode(), key_metadata.uid(), geteuid().as_raw(), is_own_group)
 }
 
 /// A key is normally accessible to its owner alone. The exception is a key that root shares with a
@@ -69,10 +64,7 @@ mod tests {
         ] {
             let is_accepted =
                 is_acceptable_mode(0o100_000 | mode, owner_uid, process_uid, || is_own_group);
-            assert_eq!(
-                is_accepted, expected,
-                "{mode:o} of {owner_uid}, read by {process_uid}"
-            );
+            assert_eq!(is_accepted, expected, "{mode:o} of {owner_uid}, read by {process_uid}");
         }
     }
 }

@@ -65,19 +65,14 @@ pub(crate) fn read_matching_blocks(
         if labels.contains(&label) {
             matching_blocks.push((block.line, block.der));
         } else if !is_known && !label.ends_with("PRIVATE KEY") {
-            let problem = format!(
-                "a block of {label} cannot be read here, write it as {}",
-                labels[0]
-            );
+            let problem =
+                format!("a block of {label} cannot be read here, write it as {}", labels[0]);
             return Err(error_at_line(file, block.line, problem));
         }
     }
     if matching_blocks.is_empty() {
         let file = file.to_owned();
-        return Err(NetError::Pem {
-            file,
-            what: description,
-        });
+        return Err(NetError::Pem { file, what: description });
     }
     Ok(matching_blocks)
 }
@@ -96,19 +91,13 @@ pub(crate) fn blocks_except_first_certificate(file: &Path) -> Result<(String, bo
     if let Some(first_position) = blocks.iter().position(is_certificate) {
         blocks.remove(first_position);
     }
-    let has_key = blocks
-        .iter()
-        .any(|block| block.label.ends_with("PRIVATE KEY"));
+    let has_key = blocks.iter().any(|block| block.label.ends_with("PRIVATE KEY"));
     let text = blocks.iter().map(|block| format!("{}\n", block.text));
     Ok((text.collect(), has_key))
 }
 
 pub(crate) fn error_at_line(file: &Path, line: usize, problem: impl Into<String>) -> NetError {
-    NetError::PemBlock {
-        file: file.to_owned(),
-        line,
-        problem: problem.into(),
-    }
+    NetError::PemBlock { file: file.to_owned(), line, problem: problem.into() }
 }
 
 /// Whether an optional file exists. A dangling symlink, such as one to an unmounted disk, counts as
@@ -152,9 +141,7 @@ pub(crate) fn read(file: &Path) -> Result<Content, NetError> {
         return Ok(Content::Der(bytes));
     }
     let blocks = parse_blocks(&normalize(&bytes));
-    blocks
-        .map(Content::Blocks)
-        .map_err(|(line, problem)| error_at_line(file, line, problem))
+    blocks.map(Content::Blocks).map_err(|(line, problem)| error_at_line(file, line, problem))
 }
 
 /// Decodes the text, strips byte order marks and normalizes line endings to `\n`. Comments between
@@ -177,19 +164,13 @@ fn parse_blocks(text: &str) -> Result<Vec<Block>, (usize, String)> {
             .map_err(|(line_offset, reason)| (line_of(rest) + line_offset, reason))?;
         let block = &rest[offset..];
         let line = line_of(block);
-        let unterminated_error = |label: &str| {
-            (
-                line,
-                format!("a block of {label} begins here and has no end"),
-            )
-        };
+        let unterminated_error =
+            |label: &str| (line, format!("a block of {label} begins here and has no end"));
         let (label, body) = block[BEGIN.len()..]
             .split_once(DASHES)
             .filter(|(label, _)| !label.contains('\n'))
             .ok_or_else(|| unterminated_error("something"))?;
-        let (body, after_block) = body
-            .split_once(END)
-            .ok_or_else(|| unterminated_error(label))?;
+        let (body, after_block) = body.split_once(END).ok_or_else(|| unterminated_error(label))?;
         if body.contains(BEGIN) {
             return Err(unterminated_error(label));
         }
@@ -234,15 +215,10 @@ fn check_between_blocks(text: &str) -> Result<(), (usize, String)> {
 
 fn decode(label: &str, body: &str) -> Result<Block, String> {
     let is_header = |line: &&str| line.contains(':');
-    let is_encrypted = body
-        .lines()
-        .filter(is_header)
-        .any(|line| line.contains("ENCRYPTED"));
+    let is_encrypted = body.lines().filter(is_header).any(|line| line.contains("ENCRYPTED"));
     let base64_text = body.lines().filter(|line| !is_header(line));
-    let base64_text: String = base64_text
-        .flat_map(str::chars)
-        .filter(|c| !c.is_whitespace())
-        .collect();
+    let base64_text: String =
+        base64_text.flat_map(str::chars).filter(|c| !c.is_whitespace()).collect();
     let block = Block {
         label: label.to_owned(),
         der: Vec::new(),
@@ -255,12 +231,9 @@ fn decode(label: &str, body: &str) -> Result<Block, String> {
     }
     let canonical_pem = format!("{BEGIN}{label}{DASHES}\n{base64_text}\n{END}{label}{DASHES}\n");
     match pem::parse(canonical_pem) {
-        Ok(parsed) if !parsed.contents().is_empty() => Ok(Block {
-            der: parsed.into_contents(),
-            ..block
-        }),
-        _ => Err(format!(
-            "the block of {label} that begins here is damaged or cut short"
-        )),
+        Ok(parsed) if !parsed.contents().is_empty() => {
+            Ok(Block { der: parsed.into_contents(), ..block })
+        }
+        _ => Err(format!("the block of {label} that begins here is damaged or cut short")),
     }
 }

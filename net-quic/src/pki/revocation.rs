@@ -51,8 +51,7 @@ impl RevokedCertificates {
     pub(crate) fn contains_any(&self, certificates: &[CertificateDer<'_>]) -> bool {
         certificates.iter().any(|certificate| {
             X509Certificate::from_der(certificate).is_ok_and(|(_, parsed)| {
-                self.0
-                    .contains(&certificate_key(parsed.raw_serial(), parsed.issuer()))
+                self.0.contains(&certificate_key(parsed.raw_serial(), parsed.issuer()))
             })
         })
     }
@@ -116,11 +115,7 @@ fn check_issuer(
     let algorithms = tls::crypto_provider().signature_verification_algorithms.all;
     let (signed_bytes, signature) = (crl.tbs_cert_list.as_ref(), &crl.signature_value.data);
     let mut result = Ok(());
-    for der in identity
-        .trust()
-        .iter()
-        .chain(identity.chain().iter().skip(1))
-    {
+    for der in identity.trust().iter().chain(identity.chain().iter().skip(1)) {
         let Ok((_, issuer)) = X509Certificate::from_der(der) else {
             continue;
         };
@@ -132,11 +127,9 @@ fn check_issuer(
         // TLS ignores the key usage of a trust anchor.
         let may_sign = identity.trust().contains(der)
             || !matches!(issuer.key_usage(), Ok(Some(usage)) if !usage.value.crl_sign());
-        if !algorithms.any(|algorithm| {
-            algorithm
-                .verify_signature(key, signed_bytes, signature)
-                .is_ok()
-        }) {
+        if !algorithms
+            .any(|algorithm| algorithm.verify_signature(key, signed_bytes, signature).is_ok())
+        {
             // Keep looking: a renewed CA may have the same name and another key.
             result = Err(CertRevocationListError::BadSignature);
         } else if may_sign {
@@ -204,9 +197,6 @@ mod tests {
         assert!(!is_revoked(&crls, issue(&old_ca, &[4])));
 
         let serial = [7; 16];
-        assert!(is_revoked(
-            &[revoke(&new_ca, &serial)],
-            issue(&old_ca, &serial)
-        ));
+        assert!(is_revoked(&[revoke(&new_ca, &serial)], issue(&old_ca, &serial)));
     }
 }

@@ -83,11 +83,7 @@ pub(crate) fn server_config(identity: &Identity) -> Result<QuicServerConfig, Net
     config.max_early_data_size = 0;
     config.send_tls13_tickets = 0;
     config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.alpn_protocols = vec![
-        PEER_ALPN.to_vec(),
-        PROBE_ALPN.to_vec(),
-        CLIENT_ALPN.to_vec(),
-    ];
+    config.alpn_protocols = vec![PEER_ALPN.to_vec(), PROBE_ALPN.to_vec(), CLIENT_ALPN.to_vec()];
     QuicServerConfig::try_from(config).map_err(tls_error)
 }
 

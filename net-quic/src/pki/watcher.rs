@@ -32,11 +32,7 @@ struct Failure {
 impl IdentityWatcher {
     /// Watches the files that `list_paths` lists.
     pub fn new(list_paths: impl Fn() -> Vec<PathBuf> + Send + Sync + 'static) -> Self {
-        Self {
-            targets: Vec::new(),
-            list_paths: Arc::new(list_paths),
-            failure: None,
-        }
+        Self { targets: Vec::new(), list_paths: Arc::new(list_paths), failure: None }
     }
 
     /// Marks the current links as read, for a caller that is about to read the files itself. Blocks.
@@ -71,17 +67,11 @@ impl IdentityWatcher {
     pub fn record(&mut self, result: Result<(), NetError>) -> Option<NetError> {
         let (previous_failure, error) = (self.failure.take(), result.err()?);
         let message = error.to_string();
-        let is_new_error = previous_failure
-            .as_ref()
-            .is_none_or(|failure| failure.message != message);
-        let delay = previous_failure.map_or(RETRY_DELAY_MIN, |failure| {
-            RETRY_DELAY_MAX.min(2 * failure.delay)
-        });
-        self.failure = Some(Failure {
-            message,
-            retry_at: Instant::now() + delay,
-            delay,
-        });
+        let is_new_error =
+            previous_failure.as_ref().is_none_or(|failure| failure.message != message);
+        let delay = previous_failure
+            .map_or(RETRY_DELAY_MIN, |failure| RETRY_DELAY_MAX.min(2 * failure.delay));
+        self.failure = Some(Failure { message, retry_at: Instant::now() + delay, delay });
         is_new_error.then_some(error)
     }
 

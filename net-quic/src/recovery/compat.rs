@@ -93,12 +93,7 @@ pub fn recover<A: Runnable>(
     addresses: &[SocketAddr],
 ) -> Result<ClusterDir, RecoveryError> {
     let options = RecoveryOptions::default();
-    create_cluster::<A>(
-        Source::Survivors(slice::from_ref(survivor)),
-        dir,
-        addresses,
-        options,
-    )
+    create_cluster::<A>(Source::Survivors(slice::from_ref(survivor)), dir, addresses, options)
 }
 
 /// [`create_cluster`] from [`Source::Survivors`], with [`RecoveryOptions::with_cancellation`].
@@ -113,12 +108,7 @@ pub fn recover_unless<A: Runnable>(
     addresses: &[SocketAddr],
 ) -> Result<ClusterDir, RecoveryError> {
     let options = RecoveryOptions::default().with_cancellation(cancelled);
-    create_cluster::<A>(
-        Source::Survivors(slice::from_ref(survivor)),
-        dir,
-        addresses,
-        options,
-    )
+    create_cluster::<A>(Source::Survivors(slice::from_ref(survivor)), dir, addresses, options)
 }
 
 /// [`create_cluster`] from [`Source::Hosts`].
@@ -163,12 +153,7 @@ pub fn recover_with_state<A: LogProtocol, S: StateMachine + 'static>(
 ) -> Result<ClusterDir, RecoveryError> {
     let mut state = Some(state);
     let options = RecoveryOptions::default().with_state::<A, S>(|_| Ok(state.take()));
-    create_cluster::<A>(
-        Source::Survivors(slice::from_ref(survivor)),
-        dir,
-        addresses,
-        options,
-    )
+    create_cluster::<A>(Source::Survivors(slice::from_ref(survivor)), dir, addresses, options)
 }
 
 /// [`create_cluster`] from [`Source::Hosts`], with [`RecoveryOptions::with_state`].

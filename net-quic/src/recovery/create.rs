@@ -89,9 +89,7 @@ impl<'a> RecoveryOptions<'a> {
             let dir = group_dir(survivor.dir(), survivor.group());
             let state = open_state(survivor).map_err(map_io_error("opening the state of", &dir))?;
             let state = state.filter(|state| Some(state.applied()) > recovered_through);
-            state
-                .map(|state| with_state::seed_data::<A, S>(survivor, state, temp_dir))
-                .transpose()
+            state.map(|state| with_state::seed_data::<A, S>(survivor, state, temp_dir)).transpose()
         }));
         self
     }
@@ -112,9 +110,8 @@ impl<'a> RecoveryOptions<'a> {
     ) -> Result<SeedData, RecoveryError> {
         let best_survivor = Survivor::best(survivors).ok_or(RecoveryError::NoGroups)?;
         let origin = |survivor: &Survivor| (survivor.cluster(), survivor.group());
-        if let Some(other_survivor) = survivors
-            .iter()
-            .find(|other_survivor| origin(other_survivor) != origin(best_survivor))
+        if let Some(other_survivor) =
+            survivors.iter().find(|other_survivor| origin(other_survivor) != origin(best_survivor))
         {
             let dirs = [best_survivor, other_survivor]
                 .map(|survivor| group_dir(survivor.dir(), survivor.group()));
@@ -126,9 +123,8 @@ impl<'a> RecoveryOptions<'a> {
         let mut seed_data = seed_from_state(best_survivor, None, temp_dir)?
             .map_or_else(|| best_survivor.seed_data(), Ok)?;
         // A node whose log is full keeps applying, so the shortest log may have the newest state.
-        for other_survivor in survivors
-            .iter()
-            .filter(|other_survivor| !std::ptr::eq(*other_survivor, best_survivor))
+        for other_survivor in
+            survivors.iter().filter(|other_survivor| !std::ptr::eq(*other_survivor, best_survivor))
         {
             let last_index = Some(seed_data.history.last());
             seed_data = seed_from_state(other_survivor, last_index, temp_dir)?.unwrap_or(seed_data);
@@ -161,9 +157,7 @@ pub fn create_cluster<A: Runnable>(
         Source::Backup(backup) => vec![SeedData::of_backup::<A>(GROUP_ZERO, backup)],
         Source::GroupsBackup(backup) => {
             let group_seeds = backup.groups().iter();
-            group_seeds
-                .map(|(group, backup)| SeedData::of_backup::<A>(*group, backup))
-                .collect()
+            group_seeds.map(|(group, backup)| SeedData::of_backup::<A>(*group, backup)).collect()
         }
         Source::Survivors(survivors) => {
             let mut survivors = survivors.to_vec();
@@ -184,12 +178,7 @@ pub fn create_cluster<A: Runnable>(
         Source::Registers(_) => return Err(RecoveryError::NoQuorum),
     };
     let never_cancelled = AtomicBool::new(false);
-    write_cluster::<A>(
-        options.cancelled.unwrap_or(&never_cancelled),
-        group_seeds,
-        dir,
-        addresses,
-    )
+    write_cluster::<A>(options.cancelled.unwrap_or(&never_cancelled), group_seeds, dir, addresses)
 }
 
 fn write_cluster<A: Runnable>(
@@ -198,23 +187,15 @@ fn write_cluster<A: Runnable>(
     dir: &Path,
     addresses: &[SocketAddr],
 ) -> Result<ClusterDir, RecoveryError> {
-    let mut snapshots = group_seeds
-        .iter()
-        .filter_map(|seed_data| seed_data.snapshot.as_ref());
+    let mut snapshots = group_seeds.iter().filter_map(|seed_data| seed_data.snapshot.as_ref());
     if let Some(checkpoint) = snapshots.find(|snapshot| !snapshot.manifest().id.is_self_contained())
     {
         return Err(RecoveryError::NeedsState(checkpoint.file().to_owned()));
     }
-    let member = |node| Member {
-        node,
-        disk: DiskId::default(),
-        context: bytes::Bytes::new(),
-    };
+    let member = |node| Member { node, disk: DiskId::default(), context: bytes::Bytes::new() };
     let nodes = (1..).map(NodeId).take(addresses.len());
-    let members = Membership {
-        voters: nodes.clone().map(member).collect(),
-        ..Membership::default()
-    };
+    let members =
+        Membership { voters: nodes.clone().map(member).collect(), ..Membership::default() };
     for seed_data in &mut group_seeds {
         seed_data.history = std::mem::take(&mut seed_data.history).founded_by(&members);
     }

@@ -64,12 +64,7 @@ pub fn bootstrap_with<A: LogProtocol, S: StateMachine + 'static>(
     }
     let temp_dir = TempDirectory(atomic_rename::temporary_path(dir));
     let backup = write_snapshot::<A, S>(state, &temp_dir.0)?;
-    create_cluster::<A>(
-        Source::Backup(&backup),
-        dir,
-        addresses,
-        RecoveryOptions::default(),
-    )
+    create_cluster::<A>(Source::Backup(&backup), dir, addresses, RecoveryOptions::default())
 }
 
 /// A directory that is removed on drop.

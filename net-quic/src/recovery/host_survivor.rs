@@ -127,9 +127,8 @@ impl HostSurvivor {
     /// is intact.
     pub fn best(hosts: &[Self]) -> Result<Vec<Survivor>, RecoveryError> {
         let survivors_by_group = Self::survivors_by_group(hosts)?;
-        let best_survivors = survivors_by_group
-            .iter()
-            .filter_map(|survivors| Survivor::best(survivors));
+        let best_survivors =
+            survivors_by_group.iter().filter_map(|survivors| Survivor::best(survivors));
         Ok(best_survivors.cloned().collect())
     }
 
@@ -141,10 +140,7 @@ impl HostSurvivor {
         }
         let mut survivors_by_group = BTreeMap::<_, Vec<_>>::new();
         for (group, survivor) in hosts.iter().flat_map(|host| &host.groups) {
-            survivors_by_group
-                .entry(*group)
-                .or_default()
-                .extend(survivor.clone());
+            survivors_by_group.entry(*group).or_default().extend(survivor.clone());
         }
         if survivors_by_group.is_empty() {
             return Err(RecoveryError::NoGroups);
@@ -156,10 +152,7 @@ impl HostSurvivor {
                 false => Ok(survivors),
             }
         };
-        survivors_by_group
-            .into_iter()
-            .map(require_survivors)
-            .collect()
+        survivors_by_group.into_iter().map(require_survivors).collect()
     }
 
     /// The data directory.
@@ -186,10 +179,7 @@ impl HostSurvivor {
 fn candidate_groups(
     StoppedNode { log, .. }: &StoppedNode,
 ) -> Result<BTreeSet<GroupId>, RecoveryError> {
-    let logged_groups = log
-        .segments
-        .iter()
-        .flat_map(|segment| segment.records.keys());
+    let logged_groups = log.segments.iter().flat_map(|segment| segment.records.keys());
     let mut groups: BTreeSet<_> = logged_groups.copied().chain([GROUP_ZERO]).collect();
     let dir = log.dir.join(GROUPS_DIR);
     let entries = match fs::read_dir(&dir) {
@@ -198,11 +188,7 @@ fn candidate_groups(
     };
     for entry in entries {
         let name = entry.map_err(map_io_error("listing", &dir))?.file_name();
-        groups.extend(
-            name.to_str()
-                .and_then(|name| name.parse().ok())
-                .map(GroupId),
-        );
+        groups.extend(name.to_str().and_then(|name| name.parse().ok()).map(GroupId));
     }
     Ok(groups)
 }

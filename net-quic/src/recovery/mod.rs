@@ -186,9 +186,5 @@ fn group_dir(data_dir: &Path, group: GroupId) -> PathBuf {
 
 fn map_io_error(operation: &'static str, file: &Path) -> impl FnOnce(io::Error) -> RecoveryError {
     let file = file.to_owned();
-    move |source| RecoveryError::Io {
-        operation,
-        file,
-        source,
-    }
+    move |source| RecoveryError::Io { operation, file, source }
 }

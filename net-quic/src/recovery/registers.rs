@@ -50,10 +50,7 @@ impl RegisterSurvivors {
     ) -> Result<Self, RecoveryError> {
         // All are locked at once: a quorum proves nothing if one node could accept more meanwhile.
         let open_node = |dir: &PathBuf| Ok((StoppedNode::open(dir)?, read_bootstrap_record(dir)?));
-        let nodes: Vec<_> = dirs
-            .iter()
-            .map(open_node)
-            .collect::<Result<_, RecoveryError>>()?;
+        let nodes: Vec<_> = dirs.iter().map(open_node).collect::<Result<_, RecoveryError>>()?;
         let first_log = &nodes.first().ok_or(RecoveryError::NoGroups)?.0.log;
         let (mut acceptors, mut intact_nodes, mut warnings) =
             (Vec::new(), BTreeSet::new(), Vec::new());
@@ -74,29 +71,19 @@ impl RegisterSurvivors {
             }
         }
         let member_count =
-            nodes
-                .iter()
-                .find_map(|(_, bootstrap_record)| match &bootstrap_record.founders {
-                    Founders::Nodes(members) => Some(members.len()),
-                    Founders::Unknown | Founders::InLog => None,
-                });
-        let stored_settings: Vec<_> = dirs
-            .iter()
-            .map(|dir| permanent::read(&RealFileSystem, dir))
-            .collect();
+            nodes.iter().find_map(|(_, bootstrap_record)| match &bootstrap_record.founders {
+                Founders::Nodes(members) => Some(members.len()),
+                Founders::Unknown | Founders::InLog => None,
+            });
+        let stored_settings: Vec<_> =
+            dirs.iter().map(|dir| permanent::read(&RealFileSystem, dir)).collect();
         // Unreadable settings are unknown. Only those that were never stored are assumed.
-        let settings = if stored_settings
-            .iter()
-            .all(|settings| matches!(settings, Ok(None)))
-        {
+        let settings = if stored_settings.iter().all(|settings| matches!(settings, Ok(None))) {
             let assumed_settings = A::cluster_settings(options).into_iter();
-            let assumed_settings: Vec<_> = assumed_settings
-                .map(|(name, value)| (name.to_owned(), value))
-                .collect();
-            let assignments: Vec<_> = assumed_settings
-                .iter()
-                .map(|(name, value)| format!("{name}={value}"))
-                .collect();
+            let assumed_settings: Vec<_> =
+                assumed_settings.map(|(name, value)| (name.to_owned(), value)).collect();
+            let assignments: Vec<_> =
+                assumed_settings.iter().map(|(name, value)| format!("{name}={value}")).collect();
             warnings.push(format!(
                 "no directory records the quorum sizes; assuming {}",
                 assignments.join(", ")
@@ -129,8 +116,7 @@ impl RegisterSurvivors {
     /// Whether the intact nodes are a phase 1 quorum, so that no acknowledged write is lost.
     #[must_use]
     pub fn is_quorum(&self) -> bool {
-        self.quorum
-            .is_some_and(|quorum| self.intact_node_count() >= quorum)
+        self.quorum.is_some_and(|quorum| self.intact_node_count() >= quorum)
     }
 
     /// The size of a phase 1 quorum. `None` if the files that determine it are missing or damaged.
@@ -165,9 +151,7 @@ impl RegisterSurvivors {
             snapshot: None,
             sessions_max: None,
             register_records: Some(self.records.clone()),
-            application: crate::node::stored_application(&self.dir, GROUP_ZERO)
-                .ok()
-                .flatten(),
+            application: crate::node::stored_application(&self.dir, GROUP_ZERO).ok().flatten(),
         })
     }
 }
@@ -184,9 +168,8 @@ fn possible_loss_reason(
     if let Err(error) = check_not_old_copy(&log.dir) {
         return Some(crate::explain(&error));
     }
-    let mut recorded_disks = all_nodes
-        .iter()
-        .filter_map(|(_, bootstrap_record)| bootstrap_record.disks.get(&log.node));
+    let mut recorded_disks =
+        all_nodes.iter().filter_map(|(_, bootstrap_record)| bootstrap_record.disks.get(&log.node));
     let original_disk = recorded_disks.find(|disk| **disk != log.disk)?;
     Some(format!("node {} had disk {original_disk}", log.node))
 }
@@ -232,8 +215,5 @@ fn check_protocol<A: Runnable>(dir: &Path, stored_protocol: &str) -> Result<(), 
 }
 
 fn invalid_records_error(dir: &Path, reason: impl ToString) -> RecoveryError {
-    RecoveryError::Records {
-        dir: dir.to_owned(),
-        reason: reason.to_string(),
-    }
+    RecoveryError::Records { dir: dir.to_owned(), reason: reason.to_string() }
 }

@@ -83,20 +83,14 @@ pub(super) fn seed_directory<A: Runnable>(
     let mut bootstrap_record = Founding::read(&files, data_dir)?.unwrap_or_default();
     bootstrap_record.protocol = Some(A::NAME.to_owned());
     let progress = WalProgress::default();
-    let mut opened_wal = Wal::open(
-        data_dir,
-        identity,
-        wal::Options::default(),
-        progress.clone(),
-    )?;
+    let mut opened_wal = Wal::open(data_dir, identity, wal::Options::default(), progress.clone())?;
     let mut last_lsns = Vec::new();
     for seed_data in group_seeds {
         let (group, dir) = (seed_data.group, group_dir(data_dir, seed_data.group));
         if group != GROUP_ZERO {
             for dir in [&data_dir.join(GROUPS_DIR), &dir] {
-                let create_result = files
-                    .create_dir(dir)
-                    .and_then(|()| atomic_rename::sync_parent_dir(dir));
+                let create_result =
+                    files.create_dir(dir).and_then(|()| atomic_rename::sync_parent_dir(dir));
                 create_result.map_err(map_io_error("creating", dir))?;
             }
         }
@@ -105,9 +99,7 @@ pub(super) fn seed_directory<A: Runnable>(
         let mut push_record = |encode: &dyn Fn(&mut Vec<u8>)| {
             if batch.bytes.len() >= BATCH_BYTES {
                 let next_batch = Append::new(group, batch.last().next());
-                opened_wal
-                    .wal
-                    .append(into_forced(std::mem::replace(&mut batch, next_batch)));
+                opened_wal.wal.append(into_forced(std::mem::replace(&mut batch, next_batch)));
             }
             batch.push(encode);
         };
@@ -148,9 +140,7 @@ pub(super) fn seed_directory<A: Runnable>(
         None if last_lsns.iter().all(is_durable) => Ok(()),
         failure => {
             let reason = failure.clone().unwrap_or("the disk is full".to_owned());
-            Err(map_io_error("writing the log in", data_dir)(
-                io::Error::other(reason),
-            ))
+            Err(map_io_error("writing the log in", data_dir)(io::Error::other(reason)))
         }
     }
 }
@@ -185,10 +175,7 @@ fn copy_snapshot(
 }
 
 fn into_forced(append: Append) -> Append {
-    Append {
-        forced: true,
-        ..append
-    }
+    Append { forced: true, ..append }
 }
 
 /// Collects the WAL's completion reports.

@@ -35,15 +35,10 @@ impl StoppedNode {
         let lock_result = lock_file
             .exists()
             .then(|| or_lock_read_only(&lock_file, RealFileSystem.lock(&lock_file)));
-        let lock_result = lock_result
-            .transpose()
-            .map_err(map_io_error("locking", &lock_file))?;
+        let lock_result = lock_result.transpose().map_err(map_io_error("locking", &lock_file))?;
         // A running node also locks the directory itself, in case the file is missing.
         let locks = [lock_result.flatten(), RealFileSystem.lock_dir(dir).ok()];
-        if locks
-            .iter()
-            .any(|lock_result| matches!(lock_result, Some(None)))
-        {
+        if locks.iter().any(|lock_result| matches!(lock_result, Some(None))) {
             let dir = dir.to_owned();
             return Err(OpenError::Locked { dir }.into());
         }

@@ -81,25 +81,14 @@ impl Survivor {
         if let Some(problem) = problem.filter(|_| records.is_empty()) {
             return Err(problem.into());
         }
-        let other_group_ids =
-            other_groups(&stopped_node.log).map_err(|error| RecoveryError::Records {
-                dir: dir.to_owned(),
-                reason: error.to_string(),
-            })?;
+        let other_group_ids = other_groups(&stopped_node.log).map_err(|error| {
+            RecoveryError::Records { dir: dir.to_owned(), reason: error.to_string() }
+        })?;
         if !other_group_ids.is_empty() {
-            return Err(RecoveryError::MoreGroups {
-                dir: dir.to_owned(),
-                groups: other_group_ids,
-            });
+            return Err(RecoveryError::MoreGroups { dir: dir.to_owned(), groups: other_group_ids });
         }
         let bootstrap_record = read_bootstrap_record(dir)?;
-        Self::of_records::<A>(
-            &stopped_node,
-            GROUP_ZERO,
-            bootstrap_record,
-            records,
-            is_damaged,
-        )
+        Self::of_records::<A>(&stopped_node, GROUP_ZERO, bootstrap_record, records, is_damaged)
     }
 
     /// Recovers the node's replica of `group` from its records.
@@ -110,22 +99,12 @@ impl Survivor {
         mut records: Vec<Recovered>,
         is_damaged: bool,
     ) -> Result<Self, RecoveryError> {
-        let (dir, node) = (
-            group_dir(&stopped_node.log.dir, group),
-            stopped_node.log.node,
-        );
+        let (dir, node) = (group_dir(&stopped_node.log.dir, group), stopped_node.log.node);
         if let Some(stored_protocol) = bootstrap_record.protocol.filter(|name| name != A::NAME) {
             let expected = A::NAME;
-            return Err(RecoveryError::OtherProtocol {
-                dir,
-                found: stored_protocol,
-                expected,
-            });
+            return Err(RecoveryError::OtherProtocol { dir, found: stored_protocol, expected });
         }
-        let records_error = |reason: String| RecoveryError::Records {
-            dir: dir.clone(),
-            reason,
-        };
+        let records_error = |reason: String| RecoveryError::Records { dir: dir.clone(), reason };
         // These belong to an earlier replica that was removed from this node.
         records.retain(|record| record.lsn > bootstrap_record.removed);
         let decode_record = |record: Recovered| Ok((record.lsn, A::Record::decode(record.bytes)?));
@@ -143,13 +122,7 @@ impl Survivor {
         let history = replica.history().ok_or(RecoveryError::NoLog(A::NAME))?;
         let manifest = history.snapshot.as_ref();
         let snapshot = manifest.map(|m| Backup::in_folder(&dir.join(SNAPSHOTS_DIR), m));
-        Ok(Self::new(
-            stopped_node,
-            group,
-            history,
-            snapshot.transpose()?,
-            is_damaged,
-        ))
+        Ok(Self::new(stopped_node, group, history, snapshot.transpose()?, is_damaged))
     }
 
     /// The state of a replica of which only `snapshot` is left.
@@ -285,9 +258,7 @@ impl Survivor {
             Err(_) if self.snapshot.is_some() => None,
             Err(error) => {
                 let file = session_limit::file_path(&group_dir(&self.dir, self.group));
-                return Err(map_io_error("reading", &file)(io::Error::other(
-                    error.clone(),
-                )));
+                return Err(map_io_error("reading", &file)(io::Error::other(error.clone())));
             }
         };
         Ok(SeedData {
@@ -328,10 +299,7 @@ mod tests {
     fn survivor(node: u16, entry_count: u64, accepted_term: u64, commit_index: u64) -> Survivor {
         let mut commands = Commands::default();
         (0..entry_count).for_each(|_| commands.push(b"x"));
-        let position = Place {
-            first: Index(1),
-            ..Place::default()
-        };
+        let position = Place { first: Index(1), ..Place::default() };
         let mut history = History::default();
         assert!(history.follow_with(&commands.place(position)));
         history.accepted = Epoch::of_term(accepted_term);
@@ -370,20 +338,10 @@ mod tests {
             sessions_max: Err("it is damaged".to_owned()),
             ..survivor(1, 100, 1, 100)
         };
-        let error = damaged_survivor()
-            .seed_data()
-            .map(|_| ())
-            .unwrap_err()
-            .to_string();
+        let error = damaged_survivor().seed_data().map(|_| ()).unwrap_err().to_string();
         assert!(error.contains("sessions") && error.ends_with("it is damaged"));
-        let survivor_with_limit = Survivor {
-            sessions_max: Ok(Some(7)),
-            ..survivor(2, 90, 1, 80)
-        };
-        let foreign_survivor = Survivor {
-            cluster: ClusterId(8),
-            ..damaged_survivor()
-        };
+        let survivor_with_limit = Survivor { sessions_max: Ok(Some(7)), ..survivor(2, 90, 1, 80) };
+        let foreign_survivor = Survivor { cluster: ClusterId(8), ..damaged_survivor() };
         let mut survivors = [damaged_survivor(), survivor_with_limit, foreign_survivor];
         Survivor::share_session_limit(&mut survivors);
         assert_eq!(survivors[0].seed_data().unwrap().sessions_max, Some(7));
@@ -396,17 +354,8 @@ mod tests {
         // One log was learned under an old epoch; the other is shorter but accepted under a newer
         // one.
         let learned_log = || survivor(1, 100, 1, 100);
-        assert_eq!(
-            best_node([learned_log(), survivor(2, 90, 2, 80)]),
-            Some(NodeId(1))
-        );
-        assert_eq!(
-            best_node([learned_log(), survivor(2, 101, 2, 80)]),
-            Some(NodeId(2))
-        );
-        assert_eq!(
-            best_node([survivor(1, 100, 1, 50), survivor(2, 90, 2, 80)]),
-            Some(NodeId(2))
-        );
+        assert_eq!(best_node([learned_log(), survivor(2, 90, 2, 80)]), Some(NodeId(1)));
+        assert_eq!(best_node([learned_log(), survivor(2, 101, 2, 80)]), Some(NodeId(2)));
+        assert_eq!(best_node([survivor(1, 100, 1, 50), survivor(2, 90, 2, 80)]), Some(NodeId(2)));
     }
 }

@@ -58,10 +58,7 @@ pub(super) fn seed_data<A: LogProtocol, S: StateMachine + 'static>(
     }
     let service = rebuild_sessions::<A, S>(survivor, state, &seed_data)?;
     let (index, history) = (service.applied(), &mut seed_data.history);
-    let last_run = history
-        .runs
-        .iter()
-        .rfind(|entries| entries.first() <= index);
+    let last_run = history.runs.iter().rfind(|entries| entries.first() <= index);
     let epoch = match (last_run, &history.snapshot) {
         (Some(entries), _) => entries.epoch(),
         (None, Some(snapshot)) => snapshot.epoch,
@@ -94,10 +91,7 @@ pub(super) fn seed_data<A: LogProtocol, S: StateMachine + 'static>(
 }
 
 fn wrong_state_error(survivor: &Survivor, reason: String) -> RecoveryError {
-    RecoveryError::WrongState {
-        dir: group_dir(survivor.dir(), survivor.group()),
-        reason,
-    }
+    RecoveryError::WrongState { dir: group_dir(survivor.dir(), survivor.group()), reason }
 }
 
 fn check_owner(survivor: &Survivor, state: &impl StateMachine) -> Result<(), RecoveryError> {

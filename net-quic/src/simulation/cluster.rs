@@ -89,9 +89,7 @@ impl TestCluster {
         for id in nodes {
             let (cluster, make_state) = (cluster.clone(), Rc::clone(&make_state));
             world.install(id, async move |node| {
-                cluster
-                    .serve::<A, S>(node, make_state(&cluster.dir, id))
-                    .await
+                cluster.serve::<A, S>(node, make_state(&cluster.dir, id)).await
             });
         }
         cluster
@@ -107,9 +105,7 @@ impl TestCluster {
         let weak_state: Weak<Mutex<S>> = Arc::downgrade(&state);
         let mut replica = self.dir.start::<A, _>(id, ObservedState(state)).await?;
         let watch = replica.watch().clone();
-        self.replicas
-            .borrow_mut()
-            .insert(id, (watch.clone(), weak_state));
+        self.replicas.borrow_mut().insert(id, (watch.clone(), weak_state));
         let _registration = Registration(self, id);
         node.report_leadership(move || {
             let leadership = watch.progress().leadership;
@@ -133,9 +129,7 @@ impl TestCluster {
     /// If its certificate cannot be read.
     #[must_use]
     pub fn client(&self) -> Client {
-        self.dir
-            .client()
-            .expect("the cluster has a client certificate")
+        self.dir.client().expect("the cluster has a client certificate")
     }
 
     /// Waits until a node leads.
@@ -156,12 +150,10 @@ impl TestCluster {
     /// If two replicas differ, or cannot be compared.
     pub async fn converge(&self) -> Index {
         let (index, states) = self.converged_states().await;
-        let mut fingerprints = states
-            .iter()
-            .map(|(node, state)| match state.fingerprint() {
-                Ok(fingerprint) => (node, fingerprint),
-                Err(error) => fail(format!("node {node} cannot be compared: {error}")),
-            });
+        let mut fingerprints = states.iter().map(|(node, state)| match state.fingerprint() {
+            Ok(fingerprint) => (node, fingerprint),
+            Err(error) => fail(format!("node {node} cannot be compared: {error}")),
+        });
         if let Some((first_node, first_fingerprint)) = fingerprints.next()
             && let Some((node, _)) =
                 fingerprints.find(|(_, fingerprint)| *fingerprint != first_fingerprint)
@@ -196,9 +188,7 @@ impl TestCluster {
             let state = lock(state.expect("the cluster was started with states of this type"));
             let mut restored_state = S::default();
             if let Err(reason) = restored_state.restore(state.snapshot()) {
-                fail(format!(
-                    "the snapshot of node {node} cannot be restored: {reason}"
-                ));
+                fail(format!("the snapshot of node {node} cannot be restored: {reason}"));
             }
             if restored_state != *state {
                 fail(format!(
@@ -218,11 +208,7 @@ impl TestCluster {
     async fn converged_states(&self) -> (Index, States) {
         loop {
             let leader = self.leader().await;
-            let watch = self
-                .replicas
-                .borrow()
-                .get(&leader)
-                .map(|(watch, _)| watch.clone());
+            let watch = self.replicas.borrow().get(&leader).map(|(watch, _)| watch.clone());
             // After a power loss, all nodes are at the same index before they replay their logs.
             if let Some(watch) = watch
                 && let Ok(Some(_)) = timeout(READY_TIMEOUT, watch.wait_until_ready()).await

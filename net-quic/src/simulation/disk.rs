@@ -42,10 +42,7 @@ struct Volume {
 /// The total length of the files at or below `path`.
 fn bytes_below(path: &Path) -> u64 {
     match fs::read_dir(path) {
-        Ok(entries) => entries
-            .flatten()
-            .map(|entry| bytes_below(&entry.path()))
-            .sum(),
+        Ok(entries) => entries.flatten().map(|entry| bytes_below(&entry.path())).sum(),
         Err(_) => fs::metadata(path).map_or(0, |metadata| metadata.len()),
     }
 }
@@ -60,11 +57,7 @@ impl World {
             let used_bytes =
                 previous_volume.map_or_else(|| bytes_below(dir), |volume| volume.used_bytes);
             let dir = dir.to_owned();
-            *volume = Some(Volume {
-                dir,
-                capacity: capacity_bytes,
-                used_bytes,
-            });
+            *volume = Some(Volume { dir, capacity: capacity_bytes, used_bytes });
         });
     }
 
@@ -72,9 +65,7 @@ impl World {
     /// almost never hits that moment.
     #[doc(hidden)]
     pub fn lose_power_at_shrink(&self, machine: NodeId, is_armed: bool) {
-        self.with_slot(machine, |slot| {
-            lock(&slot.machine.disk).loses_power_at_shrink = is_armed
-        });
+        self.with_slot(machine, |slot| lock(&slot.machine.disk).loses_power_at_shrink = is_armed);
     }
 
     /// The free bytes on the disk of `machine`. `None` if they are unlimited.
@@ -202,9 +193,8 @@ impl Disk {
             return Err(ErrorKind::StorageFull.into());
         }
         if let Some(free_bytes) = &mut self.free_bytes {
-            *free_bytes = (*free_bytes + old_length)
-                .checked_sub(new_length)
-                .ok_or(ErrorKind::StorageFull)?;
+            *free_bytes =
+                (*free_bytes + old_length).checked_sub(new_length).ok_or(ErrorKind::StorageFull)?;
         }
         if let Some(volume) = &mut self.volume {
             volume.used_bytes = (volume.used_bytes + new_length).saturating_sub(old_length);
@@ -234,11 +224,7 @@ impl Disk {
             FileChange::Write(offset, bytes) => inode.file.write_all_at(bytes, *offset)?,
         }
         journal.unsynced_changes.push(change);
-        if !self
-            .dirty_inodes
-            .iter()
-            .any(|dirty_inode| Arc::ptr_eq(dirty_inode, inode))
-        {
+        if !self.dirty_inodes.iter().any(|dirty_inode| Arc::ptr_eq(dirty_inode, inode)) {
             self.dirty_inodes.push(Arc::clone(inode));
         }
         Ok(())
@@ -251,18 +237,13 @@ impl Disk {
         };
         let survives = || state.random(1..=100) <= survival_percent;
         for inode in self.dirty_inodes.drain(..) {
-            let Some(Journal {
-                durable_content: mut content,
-                unsynced_changes,
-                ..
-            }) = lock(&inode.journal).take()
+            let Some(Journal { durable_content: mut content, unsynced_changes, .. }) =
+                lock(&inode.journal).take()
             else {
                 continue;
             };
             let sectors = unsynced_changes.into_iter().flat_map(split_into_sectors);
-            sectors
-                .filter(|_| survives())
-                .for_each(|change| change.apply(&mut content));
+            sectors.filter(|_| survives()).for_each(|change| change.apply(&mut content));
             inode.file.set_len(content.len() as u64)?;
             inode.file.write_all_at(&content, 0)?;
         }
@@ -270,9 +251,7 @@ impl Disk {
         for relinks in self.relinks.drain(..) {
             let is_retained = survives();
             for relink in relinks {
-                let linked_inode = inodes_by_path
-                    .entry(relink.path)
-                    .or_insert(relink.old_inode);
+                let linked_inode = inodes_by_path.entry(relink.path).or_insert(relink.old_inode);
                 if is_retained {
                     *linked_inode = relink.new_inode;
                 }
@@ -293,9 +272,7 @@ impl Disk {
 
     /// Makes everything durable, as the kernel does some time after a process has exited.
     pub(super) fn write_back(&mut self) {
-        self.dirty_inodes
-            .drain(..)
-            .for_each(|inode| *lock(&inode.journal) = None);
+        self.dirty_inodes.drain(..).for_each(|inode| *lock(&inode.journal) = None);
         self.relinks.clear();
     }
 }
@@ -306,9 +283,7 @@ fn split_into_sectors(change: FileChange) -> Vec<FileChange> {
     };
     let (mut rest, mut sectors) = (&bytes[..], Vec::new());
     while !rest.is_empty() {
-        let length = rest
-            .len()
-            .min((SECTOR_BYTES - offset % SECTOR_BYTES) as usize);
+        let length = rest.len().min((SECTOR_BYTES - offset % SECTOR_BYTES) as usize);
         sectors.push(FileChange::Write(offset, rest[..length].to_vec()));
         (offset, rest) = (offset + length as u64, &rest[length..]);
     }
@@ -345,9 +320,7 @@ impl SimulatedFiles {
         byte_count: u64,
     ) -> io::Result<MutexGuard<'_, Disk>> {
         let (context, mut disk) = (&self.0, self.disk()?);
-        context
-            .state
-            .record_event([context.id, operation as u64, byte_count]);
+        context.state.record_event([context.id, operation as u64, byte_count]);
         if disk.free_bytes.is_some() {
             // A node may be unable to start on a full disk.
             context.record_injected_error(ErrorKind::StorageFull.into());
@@ -358,9 +331,7 @@ impl SimulatedFiles {
                 disk.trap = Some((trap, remaining_operations - 1))
             }
             Some((trap, 0)) => {
-                context.log(format_args!(
-                    "fault: {trap:?} at the file operation {operation:?}"
-                ));
+                context.log(format_args!("fault: {trap:?} at the file operation {operation:?}"));
                 if matches!(trap, Trap::PowerLoss) {
                     disk.power_loss_survival_percent = Some(context.state.random(0..=100));
                     context.kill();
@@ -377,9 +348,7 @@ impl SimulatedFiles {
         let remaining_reads = disk.reads_until_error.take();
         if remaining_reads == Some(0) {
             self.0.log("fault: a read fails");
-            return Err(self
-                .0
-                .record_injected_error(io::Error::other("simulated read error")));
+            return Err(self.0.record_injected_error(io::Error::other("simulated read error")));
         }
         disk.reads_until_error = remaining_reads.map(|remaining_reads| remaining_reads - 1);
         Ok(())
@@ -397,11 +366,7 @@ impl SimulatedFiles {
 
     fn file_handle(&self, inode: Option<Arc<Inode>>) -> io::Result<Box<dyn LogFile>> {
         let (files, inode) = (Self(Arc::clone(&self.0)), inode.ok_or(ErrorKind::NotFound)?);
-        Ok(Box::new(SimulatedFile {
-            files,
-            inode,
-            unlinked_from: None,
-        }))
+        Ok(Box::new(SimulatedFile { files, inode, unlinked_from: None }))
     }
 }
 
@@ -466,16 +431,8 @@ impl FileSystem for SimulatedFiles {
             disk.account_resize(replaced_inode.length()?, 0)?;
         }
         disk.relinks.push(vec![
-            Relink {
-                path: from.to_owned(),
-                old_inode: moved_inode.clone(),
-                new_inode: None,
-            },
-            Relink {
-                path: to.to_owned(),
-                old_inode: replaced_inode,
-                new_inode: moved_inode,
-            },
+            Relink { path: from.to_owned(), old_inode: moved_inode.clone(), new_inode: None },
+            Relink { path: to.to_owned(), old_inode: replaced_inode, new_inode: moved_inode },
         ]);
         Ok(())
     }
@@ -504,8 +461,7 @@ impl FileSystem for SimulatedFiles {
         let mut disk = self.begin_modification(Operation::SyncDir, 0)?;
         fs::metadata(dir)?;
         let is_inside = |relink: &Relink| relink.path.parent() == Some(dir);
-        disk.relinks
-            .retain(|relinks| !relinks.iter().any(is_inside));
+        disk.relinks.retain(|relinks| !relinks.iter().any(is_inside));
         Ok(())
     }
 
@@ -523,11 +479,7 @@ impl FileSystem for SimulatedFiles {
 
     fn capacity(&self, _: &Path) -> io::Result<Option<u64>> {
         let disk = lock(&self.0.machine.disk);
-        Ok(Some(
-            disk.volume
-                .as_ref()
-                .map_or(DEFAULT_CAPACITY_BYTES, |volume| volume.capacity),
-        ))
+        Ok(Some(disk.volume.as_ref().map_or(DEFAULT_CAPACITY_BYTES, |volume| volume.capacity)))
     }
 
     fn free(&self, _: &Path) -> io::Result<Option<u64>> {
@@ -564,9 +516,7 @@ impl LogFile for SimulatedFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
-        let mut disk = self
-            .files
-            .begin_modification(Operation::Write, bytes.len() as u64)?;
+        let mut disk = self.files.begin_modification(Operation::Write, bytes.len() as u64)?;
         disk.apply_change(&self.inode, FileChange::Write(offset, bytes.to_vec()))?;
         Ok(bytes.len())
     }
@@ -574,11 +524,7 @@ impl LogFile for SimulatedFile {
     fn sync(&self) -> io::Result<()> {
         let begin_result = self.files.begin_modification(Operation::Sync, 0);
         let mut journal = lock(&self.inode.journal);
-        let Some(Journal {
-            durable_content,
-            unsynced_changes,
-            has_lost_changes,
-        }) = &mut *journal
+        let Some(Journal { durable_content, unsynced_changes, has_lost_changes }) = &mut *journal
         else {
             return begin_result.map(drop);
         };
@@ -591,12 +537,9 @@ impl LogFile for SimulatedFile {
                 *has_lost_changes = true;
             }
         })?;
-        unsynced_changes
-            .drain(..)
-            .for_each(|change| change.apply(durable_content));
+        unsynced_changes.drain(..).for_each(|change| change.apply(durable_content));
         if !*has_lost_changes {
-            disk.dirty_inodes
-                .retain(|dirty_inode| !Arc::ptr_eq(dirty_inode, &self.inode));
+            disk.dirty_inodes.retain(|dirty_inode| !Arc::ptr_eq(dirty_inode, &self.inode));
         }
         Ok(())
     }

@@ -68,11 +68,7 @@ impl World {
     pub async fn inject_random_faults(&self, kinds: &[FaultKind], duration: Duration) {
         let end = self.elapsed() + duration;
         let sleep_up_to = async |max_duration| {
-            sleep(
-                self.duration_up_to(max_duration)
-                    .min(end.saturating_sub(self.elapsed())),
-            )
-            .await;
+            sleep(self.duration_up_to(max_duration).min(end.saturating_sub(self.elapsed()))).await;
         };
         let inject_sequentially = async || {
             while self.elapsed() < end {
@@ -80,12 +76,8 @@ impl World {
                     let fault = self.random_fault(kind);
                     let id = self.begin_fault(&fault);
                     // Longer than an idle timeout sometimes, so that connections are lost too.
-                    sleep_up_to(Duration::from_secs(if self.0.state.one_in(8) {
-                        8
-                    } else {
-                        2
-                    }))
-                    .await;
+                    sleep_up_to(Duration::from_secs(if self.0.state.one_in(8) { 8 } else { 2 }))
+                        .await;
                     self.note(format_args!("fault ends: {fault}"));
                     self.undo_faults(|other_id| other_id == id);
                 }
@@ -98,13 +90,7 @@ impl World {
     /// Counts a fault that the test has injected by its own means, and adds it to the trace.
     pub fn record_fault(&self, fault: &Fault) {
         self.note(format_args!("fault: {fault}"));
-        *self
-            .0
-            .faults
-            .borrow_mut()
-            .counts
-            .entry(fault.kind())
-            .or_default() += 1;
+        *self.0.faults.borrow_mut().counts.entry(fault.kind()).or_default() += 1;
     }
 
     fn pick<T: Copy>(&self, choices: &[T]) -> Option<T> {
@@ -114,10 +100,7 @@ impl World {
 
     /// Short durations are as likely as long ones.
     fn duration_up_to(&self, max_duration: Duration) -> Duration {
-        TICK + self
-            .0
-            .state
-            .random_delay(max_duration / (1 << self.random(0..=3)))
+        TICK + self.0.state.random_delay(max_duration / (1 << self.random(0..=3)))
     }
 
     fn random_fault(&self, kind: FaultKind) -> Fault {
@@ -134,10 +117,7 @@ impl World {
             FaultKind::Reorder => Fault::Reorder(random_rate(50)),
             FaultKind::Delay => {
                 let mean = self.duration_up_to(Duration::from_millis(200));
-                Fault::Delay {
-                    mean,
-                    jitter: state.random_delay(mean),
-                }
+                Fault::Delay { mean, jitter: state.random_delay(mean) }
             }
             FaultKind::Cut => Fault::Cut(random_target(), random_machine()),
             FaultKind::Isolate => Fault::Isolate(random_target()),
@@ -156,9 +136,7 @@ impl World {
             FaultKind::Skew => Fault::Skew {
                 target: random_target(),
                 // The longest jump lands outside the validity of every certificate.
-                by: self
-                    .pick(&[DAY / 86_400, DAY / 48, DAY * 100])
-                    .unwrap_or_default(),
+                by: self.pick(&[DAY / 86_400, DAY / 48, DAY * 100]).unwrap_or_default(),
                 behind: state.one_in(2),
             },
             FaultKind::Torn => Fault::Torn(random_target()),
@@ -192,15 +170,11 @@ impl World {
 
     fn undo_faults(&self, is_chosen: impl Fn(u64) -> bool) {
         let mut faults = self.0.faults.borrow_mut();
-        let chosen_actions: Vec<_> = faults
-            .undo_actions
-            .extract_if(.., |(id, _)| is_chosen(*id))
-            .collect();
+        let chosen_actions: Vec<_> =
+            faults.undo_actions.extract_if(.., |(id, _)| is_chosen(*id)).collect();
         drop(faults);
         chosen_actions.into_iter().for_each(|(_, undo)| undo(self));
-        lock(&self.0.state.network)
-            .rules
-            .retain(|(id, _)| !is_chosen(*id));
+        lock(&self.0.state.network).rules.retain(|(id, _)| !is_chosen(*id));
     }
 
     /// Injects `fault` and returns its ID.
@@ -210,9 +184,8 @@ impl World {
         faults.last_fault_id += 1;
         let id = faults.last_fault_id;
         drop(faults);
-        let targets = fault
-            .target()
-            .map_or_else(|| self.machines(), |target| self.resolve_target(target));
+        let targets =
+            fault.target().map_or_else(|| self.machines(), |target| self.resolve_target(target));
         if let Some(rules) = self.network_rules(fault, &targets) {
             let rules = rules.into_iter().map(|rule| (id, rule));
             lock(&self.0.state.network).rules.extend(rules);
@@ -232,9 +205,7 @@ impl World {
         let machines = self.machines();
         // Cuts links between nodes only, so clients still reach both sides.
         let cut_rules = |is_cut: &dyn Fn(NodeId, NodeId) -> bool| {
-            let pairs = machines
-                .iter()
-                .flat_map(|a| machines.iter().map(move |b| (*a, *b)));
+            let pairs = machines.iter().flat_map(|a| machines.iter().map(move |b| (*a, *b)));
             let pairs = pairs.filter(|(a, b)| a != b && (is_cut(*a, *b) || is_cut(*b, *a)));
             pairs.map(|(a, b)| block_rule(Some(a), Some(b))).collect()
         };

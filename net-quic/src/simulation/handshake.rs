@@ -82,9 +82,7 @@ impl ConnectionIdGenerator for SeededConnectionIds {
     }
 
     fn validate(&self, id: &ConnectionId) -> Result<(), InvalidCid> {
-        id.starts_with(&self.0.to_le_bytes())
-            .then_some(())
-            .ok_or(InvalidCid)
+        id.starts_with(&self.0.to_le_bytes()).then_some(()).ok_or(InvalidCid)
     }
 
     fn cid_len(&self) -> usize {
@@ -116,7 +114,6 @@ impl AeadKey for PrefixingKey<Box<dyn AeadKey>> {
         data: &'a mut [u8],
         additional_data: &[u8],
     ) -> Result<&'a mut [u8], CryptoError> {
-        self.0
-            .open(data.get_mut(1..).ok_or(CryptoError)?, additional_data)
+        self.0.open(data.get_mut(1..).ok_or(CryptoError)?, additional_data)
     }
 }

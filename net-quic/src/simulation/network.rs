@@ -152,10 +152,8 @@ impl Network {
 
     /// Hands every packet that is due to its socket.
     pub(super) fn deliver(&mut self, now: Duration) {
-        while let Some(entry) = self
-            .in_flight
-            .first_entry()
-            .filter(|first_entry| first_entry.key().0 <= now)
+        while let Some(entry) =
+            self.in_flight.first_entry().filter(|first_entry| first_entry.key().0 <= now)
         {
             let packet = entry.remove();
             if let Some(socket) = self.sockets.get_mut(&packet.to)
@@ -169,8 +167,7 @@ impl Network {
 
     /// Closes the sockets of a process that has exited.
     pub(super) fn close_sockets_of(&mut self, process_id: u64) {
-        self.sockets
-            .retain(|_, socket| socket.process_id != process_id);
+        self.sockets.retain(|_, socket| socket.process_id != process_id);
     }
 }
 
@@ -217,11 +214,7 @@ impl Socket {
         if network.sockets.contains_key(&address) {
             return Err(ErrorKind::AddrInUse.into());
         }
-        let receiver = Receiver {
-            process_id: context.id,
-            queue: VecDeque::new(),
-            waker: None,
-        };
+        let receiver = Receiver { process_id: context.id, queue: VecDeque::new(), waker: None };
         network.sockets.insert(address, receiver);
         drop(network);
         Ok(Arc::new(Self { context, address }))
@@ -232,9 +225,7 @@ impl Drop for Socket {
     fn drop(&mut self) {
         // After a crash the address may already belong to the next process.
         if self.context.is_alive() {
-            let receiver = lock(&self.context.state.network)
-                .sockets
-                .remove(&self.address);
+            let receiver = lock(&self.context.state.network).sockets.remove(&self.address);
             drop(receiver);
         }
     }

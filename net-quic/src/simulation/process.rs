@@ -119,9 +119,7 @@ impl Context {
 
     /// Whether a fault that has hit this process explains `error`.
     pub(super) fn is_explained_by_fault(&self, error: &str) -> bool {
-        lock(&self.expected_errors)
-            .iter()
-            .any(|expected_error| error.contains(expected_error))
+        lock(&self.expected_errors).iter().any(|expected_error| error.contains(expected_error))
     }
 
     /// Returns the error of a disk fault, with which the program may fail from now on.
@@ -158,8 +156,7 @@ impl Context {
     /// Usually up to `typical_max`, and sometimes much longer, which reorders concurrent work.
     fn latency(&self, typical_max: Duration, extra_delay: Duration) -> Duration {
         let outlier_factor = if self.state.one_in(32) { 10 } else { 1 };
-        self.state
-            .random_delay(typical_max * outlier_factor + extra_delay)
+        self.state.random_delay(typical_max * outlier_factor + extra_delay)
     }
 }
 
@@ -297,9 +294,7 @@ impl Process {
                 let last_error = lock(&context.state.trace).last_errors.remove(&machine);
                 Err(Failure::Panic {
                     machine,
-                    last_error: last_error
-                        .or(panic_message)
-                        .unwrap_or_else(|| "none".to_owned()),
+                    last_error: last_error.or(panic_message).unwrap_or_else(|| "none".to_owned()),
                 })
             }
         }

@@ -17,9 +17,7 @@ type Test = Box<dyn FnOnce(World) -> MainTask>;
 
 pub(super) fn run(simulation: &Simulation, test: Test) -> Outcome<()> {
     let directory = temporary_directory();
-    let root = directory
-        .as_ref()
-        .map_or(Path::new("/nonexistent"), TempDir::path);
+    let root = directory.as_ref().map_or(Path::new("/nonexistent"), TempDir::path);
     let trace = Trace::new(root, simulation.is_traced);
     let mut state = State::new(simulation.seed, trace);
     state.planted_bug = simulation.planted_bug;
@@ -48,9 +46,7 @@ fn temporary_directory() -> io::Result<TempDir> {
     builder.prefix("consensus-simulation-");
     match env::var_os("TMPDIR") {
         Some(_) => builder.tempdir(),
-        None => builder
-            .tempdir_in("/dev/shm")
-            .or_else(|_| builder.tempdir()),
+        None => builder.tempdir_in("/dev/shm").or_else(|_| builder.tempdir()),
     }
 }
 

@@ -52,11 +52,7 @@ impl Trace {
         self.record_event(time, [machine.0.into(), 0, 0]);
         text.bytes().for_each(|byte| self.hash(byte.into()));
         if let Some(lines) = &mut self.lines {
-            lines.push(format!(
-                "{:9.3} {:>2}  {text}",
-                time.as_secs_f64(),
-                machine.0
-            ));
+            lines.push(format!("{:9.3} {:>2}  {text}", time.as_secs_f64(), machine.0));
         }
         // Tokio follows every panic with one of its own, which says nothing about the cause.
         if let Some(error) = text.strip_prefix("ERROR ")

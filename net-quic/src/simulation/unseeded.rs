@@ -89,10 +89,7 @@ mod tests {
     use std::time::Duration;
 
     fn run_detached(task: impl Future<Output = ()> + Send + 'static) -> Result<(), Failure> {
-        let simulation = Simulation {
-            seeds_runtime: false,
-            ..Simulation::new(1)
-        };
+        let simulation = Simulation { seeds_runtime: false, ..Simulation::new(1) };
         let outcome = simulation.run(async |_| {
             tokio::spawn(task);
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -103,19 +100,13 @@ mod tests {
     #[test]
     fn a_panic_and_a_livelock_fail_a_run_without_the_hooks_of_tokio() {
         let failure = run_detached(async { panic!("in a detached task") }).unwrap_err();
-        assert!(
-            failure.to_string().contains("in a detached task"),
-            "{failure}"
-        );
+        assert!(failure.to_string().contains("in a detached task"), "{failure}");
         let livelock_result = run_detached(async {
             loop {
                 tokio::spawn(async {}).await.unwrap();
             }
         });
-        assert!(
-            matches!(livelock_result, Err(Failure::Livelock(_))),
-            "{livelock_result:?}"
-        );
+        assert!(matches!(livelock_result, Err(Failure::Livelock(_))), "{livelock_result:?}");
         run_detached(async {}).unwrap();
     }
 }

@@ -100,9 +100,7 @@ impl Node {
 
 impl fmt::Debug for World {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("World")
-            .field("elapsed", &self.elapsed())
-            .finish_non_exhaustive()
+        f.debug_struct("World").field("elapsed", &self.elapsed()).finish_non_exhaustive()
     }
 }
 
@@ -205,9 +203,7 @@ impl World {
     #[must_use]
     pub fn is_running(&self, machine: NodeId) -> bool {
         let slots = self.0.slots.borrow();
-        slots
-            .get(&machine)
-            .is_some_and(|slot| slot.running_process.is_some())
+        slots.get(&machine).is_some_and(|slot| slot.running_process.is_some())
     }
 
     /// The machines whose program is not stopped.
@@ -245,11 +241,7 @@ impl World {
     pub(super) fn with_slot<T>(&self, id: NodeId, action: impl FnOnce(&mut MachineSlot) -> T) -> T {
         let mut slots = self.0.slots.borrow_mut();
         action(slots.entry(id).or_insert_with(|| MachineSlot {
-            machine: Arc::new(Machine {
-                id,
-                disk: Mutex::default(),
-                conditions: Mutex::default(),
-            }),
+            machine: Arc::new(Machine { id, disk: Mutex::default(), conditions: Mutex::default() }),
             program: None,
             running_process: None,
             is_enabled: false,
@@ -262,9 +254,7 @@ impl World {
     pub(super) fn new_context(&self, machine: NodeId) -> Arc<Context> {
         let id = self.0.processes_started.get() + 1;
         self.0.processes_started.set(id);
-        self.with_slot(machine, |slot| {
-            Context::new(id, &self.0.state, &slot.machine)
-        })
+        self.with_slot(machine, |slot| Context::new(id, &self.0.state, &slot.machine))
     }
 
     /// The processes that are due to start.
@@ -274,10 +264,7 @@ impl World {
         let due_programs = slots.iter().filter_map(|(machine, slot)| {
             let is_idle =
                 slot.is_enabled && slot.running_process.is_none() && slot.outage_count == 0;
-            let program = slot
-                .program
-                .as_ref()
-                .filter(|_| is_idle && slot.restart_at <= now)?;
+            let program = slot.program.as_ref().filter(|_| is_idle && slot.restart_at <= now)?;
             Some((*machine, Rc::clone(program)))
         });
         let due_programs: Vec<_> = due_programs.collect();
@@ -290,21 +277,11 @@ impl World {
                     context.note_wrong_clock();
                 }
                 let context = Arc::clone(&context);
-                slot.running_process = Some(RunningProcess {
-                    context,
-                    terminate,
-                    leader_epoch: None,
-                });
+                slot.running_process =
+                    Some(RunningProcess { context, terminate, leader_epoch: None });
             });
             let world = self.clone();
-            (
-                context,
-                program(Node {
-                    id,
-                    world,
-                    terminated,
-                }),
-            )
+            (context, program(Node { id, world, terminated }))
         };
         due_programs.into_iter().map(start_process).collect()
     }

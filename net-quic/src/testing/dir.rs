@@ -66,10 +66,8 @@ impl TestDir {
     #[must_use]
     pub fn new(node_count: u16) -> Self {
         let temp_dir = TempDir::with_prefix("test-cluster-").expect(EXPECT_WRITABLE);
-        let (path, addresses) = (
-            temp_dir.path().join("cluster"),
-            free_addresses(node_count.into()),
-        );
+        let (path, addresses) =
+            (temp_dir.path().join("cluster"), free_addresses(node_count.into()));
         let cluster = ClusterDir::open_or_create(&path, &addresses).expect(EXPECT_WRITABLE);
         let client_identity = cluster.identity(Role::Client).expect("it was just issued");
         Self {
@@ -151,10 +149,7 @@ impl TestDir {
             settings.unwrap_or_else(|error| panic!("node {node}: {}", crate::explain(&error)));
         settings.durability = Durability::Fsync {
             dir: self.data(node),
-            options: wal::Options {
-                segment_bytes: SEGMENT_BYTES,
-                ..wal::Options::default()
-            },
+            options: wal::Options { segment_bytes: SEGMENT_BYTES, ..wal::Options::default() },
         };
         settings
     }

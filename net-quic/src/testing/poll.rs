@@ -32,10 +32,7 @@ pub async fn until(condition: &str, mut holds: impl FnMut() -> bool) {
 pub fn block_until(condition: &str, mut holds: impl FnMut() -> bool) {
     let started_at = Instant::now();
     while !holds() {
-        assert!(
-            started_at.elapsed() < TIMEOUT,
-            "timed out waiting until {condition}"
-        );
+        assert!(started_at.elapsed() < TIMEOUT, "timed out waiting until {condition}");
         thread::sleep(POLL_INTERVAL);
     }
 }

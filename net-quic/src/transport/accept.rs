@@ -33,10 +33,7 @@ impl Slot {
         limit: usize,
     ) -> Option<Self> {
         let count = select_counter(shared).fetch_add(1, AcqRel);
-        let slot = Self {
-            shared: Arc::clone(shared),
-            select_counter,
-        };
+        let slot = Self { shared: Arc::clone(shared), select_counter };
         (count < limit).then_some(slot)
     }
 }
@@ -67,21 +64,14 @@ impl<K: Ord + Clone> KeyedSlot<K> {
         key: K,
         limit: usize,
     ) -> Option<Self> {
-        let mut counts = select_counts(shared)
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut counts = select_counts(shared).0.lock().unwrap_or_else(PoisonError::into_inner);
         let count = counts.get(&key).copied().unwrap_or(0);
         if count >= limit {
             return None;
         }
         counts.insert(key.clone(), count + 1);
         drop(counts);
-        Some(Self {
-            shared: Arc::clone(shared),
-            select_counts,
-            key,
-        })
+        Some(Self { shared: Arc::clone(shared), select_counts, key })
     }
 }
 
@@ -111,9 +101,8 @@ fn address_limit_key(address: IpAddr) -> IpAddr {
 pub(crate) async fn run(shared: Arc<Shared>) {
     let limits = shared.limits.clone();
     while let Some(incoming) = shared.quinn.accept().await {
-        let handshakes_in_progress = shared
-            .handshake_count
-            .load(std::sync::atomic::Ordering::Acquire);
+        let handshakes_in_progress =
+            shared.handshake_count.load(std::sync::atomic::Ordering::Acquire);
         let is_address_validated = incoming.remote_address_validated();
         // Under load, send a stateless retry. A spoofed flood then costs one small packet each, and
         // no state.
@@ -144,11 +133,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
             incoming.refuse();
             continue;
         };
-        shared.spawn(handle_incoming(
-            Arc::clone(&shared),
-            incoming,
-            (slot, address_slot),
-        ));
+        shared.spawn(handle_incoming(Arc::clone(&shared), incoming, (slot, address_slot)));
     }
 }
 
@@ -162,9 +147,7 @@ async fn handle_incoming(
     let connecting = match incoming.accept() {
         Ok(connecting) => connecting,
         Err(error) => {
-            return shared
-                .stats
-                .count_and_warn(Counter::HandshakeFailed, address.ip(), error);
+            return shared.stats.count_and_warn(Counter::HandshakeFailed, address.ip(), error);
         }
     };
     let connection = match timeout(shared.limits.handshake_deadline, connecting).await {
@@ -183,9 +166,7 @@ async fn handle_incoming(
         }
         Err(_) => {
             let reason = "no handshake in time";
-            return shared
-                .stats
-                .count_and_warn(Counter::HandshakeTimeout, address.ip(), reason);
+            return shared.stats.count_and_warn(Counter::HandshakeTimeout, address.ip(), reason);
         }
     };
     if negotiated_alpn(&connection).as_deref() == Some(tls::PROBE_ALPN) {
@@ -236,10 +217,7 @@ async fn establish(
         Some(tls::PEER_ALPN) => true,
         Some(tls::CLIENT_ALPN) => false,
         _ => {
-            return Err(CloseReason::new(
-                Counter::UnknownVersion,
-                "no known protocol was offered",
-            ));
+            return Err(CloseReason::new(Counter::UnknownVersion, "no known protocol was offered"));
         }
     };
     let certificate_info = handshake::peer_certificate_info(connection, &shared.hello)?;
@@ -285,9 +263,7 @@ fn admit_client(
     let slots = acquire_client_slots(shared, connection).map_err(|reason| {
         let remote_ip = connection.remote_address().ip();
         let message = format!("{reason}: raise `Limits::clients`, or `clients` in the node's file");
-        shared
-            .stats
-            .count_and_warn(Counter::ClientsRefused, remote_ip, message);
+        shared.stats.count_and_warn(Counter::ClientsRefused, remote_ip, message);
         rejection(reason)
     })?;
     let service = shared.service();
@@ -324,9 +300,7 @@ async fn serve_client(
 ) {
     shared.stats.add(Counter::ClientsConnected, 1);
     connection.set_max_concurrent_uni_streams(VarInt::from_u32(0));
-    let close_reason = service
-        .run(Arc::clone(shared), connection.clone(), established)
-        .await;
+    let close_reason = service.run(Arc::clone(shared), connection.clone(), established).await;
     drop(slots);
     match close_reason {
         Some(close_reason) => {

@@ -24,11 +24,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 /// [`AddLearner`]: consensus_core::contract::replicated_log::MemberChange::AddLearner
 #[must_use]
 pub fn member(node: NodeId, disk: DiskId, address: SocketAddr) -> Member {
-    Member {
-        node,
-        disk,
-        context: address.to_string().into(),
-    }
+    Member { node, disk, context: address.to_string().into() }
 }
 
 /// The socket address in a member's context, if it holds one. For host names, see [`host_of`].
@@ -41,11 +37,7 @@ pub fn address_of(member: &Member) -> Option<SocketAddr> {
 /// change.
 #[must_use]
 pub fn member_at(node: NodeId, disk: DiskId, address: &HostAddress) -> Member {
-    Member {
-        node,
-        disk,
-        context: address.to_string().into(),
-    }
+    Member { node, disk, context: address.to_string().into() }
 }
 
 /// The IP address or host name in a member's context. `None` if the context holds no address that
@@ -117,13 +109,10 @@ impl AddressBook {
     /// Ends the grace period after a change. If the change is committed, removed members are
     /// dropped.
     pub(crate) fn end_grace_period(&mut self) {
-        let committed_membership = self
-            .membership
-            .as_ref()
-            .filter(|membership| membership.is_settled);
-        self.committed_membership = committed_membership
-            .or(self.committed_membership.as_ref())
-            .cloned();
+        let committed_membership =
+            self.membership.as_ref().filter(|membership| membership.is_settled);
+        self.committed_membership =
+            committed_membership.or(self.committed_membership.as_ref()).cloned();
     }
 
     /// The nodes that `local_node` has to dial. Addresses from the log come before configured ones, and all
@@ -155,22 +144,16 @@ impl AddressBook {
             let all_members = members.voters.iter().chain(&members.learners);
             for member in all_members.chain(&members.outgoing) {
                 let disk = Some(member.disk).filter(|disk| *disk != DiskId::default());
-                let location = locations
-                    .entry(member.node)
-                    .or_insert_with(|| PeerLocation {
-                        devices: disk.map(device).into_iter().collect(),
-                        ..PeerLocation::default()
-                    });
-                host_of(member)
-                    .iter()
-                    .for_each(|host| location.add_address(host));
+                let location = locations.entry(member.node).or_insert_with(|| PeerLocation {
+                    devices: disk.map(device).into_iter().collect(),
+                    ..PeerLocation::default()
+                });
+                host_of(member).iter().for_each(|host| location.add_address(host));
             }
         }
         for (node, addresses) in &self.configured {
             let location = locations.entry(*node).or_default();
-            addresses
-                .iter()
-                .for_each(|address| location.add_address(address));
+            addresses.iter().for_each(|address| location.add_address(address));
         }
         let (Some(membership), Some(committed_membership)) =
             (&self.membership, &self.committed_membership)
@@ -204,9 +187,7 @@ impl AddressBook {
             self.other_groups.facts().map(|(node, _)| *node).collect();
         let members =
             locations.filter(|(node, _)| is_member(*node) || other_group_members.contains(node));
-        members
-            .map(|(node, location)| (node, location.addresses))
-            .collect()
+        members.map(|(node, location)| (node, location.addresses)).collect()
     }
 }
 
@@ -225,17 +206,10 @@ mod tests {
 
     fn book_with_voters(voters: &[Member], is_settled: bool) -> AddressBook {
         let mut book = AddressBook::default();
-        book.set_configured(
-            (1..=3)
-                .map(|node| (NodeId(node), vec![host(node)]))
-                .collect(),
-        );
+        book.set_configured((1..=3).map(|node| (NodeId(node), vec![host(node)])).collect());
         book.set_group_zero(Arc::new(Group {
             index: Index(9),
-            members: Membership {
-                voters: voters.to_vec(),
-                ..Membership::default()
-            },
+            members: Membership { voters: voters.to_vec(), ..Membership::default() },
             is_settled,
         }));
         book.end_grace_period();
@@ -243,11 +217,7 @@ mod tests {
     }
 
     fn member_without_details(node: u16) -> Member {
-        Member {
-            node: NodeId(node),
-            disk: DiskId::default(),
-            context: bytes::Bytes::new(),
-        }
+        Member { node: NodeId(node), disk: DiskId::default(), context: bytes::Bytes::new() }
     }
 
     /// The node has lost its disk, and one of its groups has readmitted it with another.
@@ -287,19 +257,12 @@ mod tests {
         ];
         let locations = book_with_voters(&voters, false).locations(NodeId(1));
         assert_eq!(locations[&NodeId(4)].addresses, [host(40)]);
-        assert_eq!(
-            locations[&NodeId(3)].addresses,
-            [host(3)],
-            "it may be needed yet"
-        );
+        assert_eq!(locations[&NodeId(3)].addresses, [host(3)], "it may be needed yet");
     }
 
     #[test]
     fn a_removed_node_is_dropped_once_its_removal_commits() {
-        let book = book_with_voters(
-            &[member_without_details(1), member_without_details(2)],
-            true,
-        );
+        let book = book_with_voters(&[member_without_details(1), member_without_details(2)], true);
         assert!(!book.locations(NodeId(1)).contains_key(&NodeId(3)));
         assert!(book.locations(NodeId(3)).contains_key(&NodeId(1)));
     }
@@ -310,19 +273,12 @@ mod tests {
         let group_with = |voters: &[Member], index, is_settled| {
             Arc::new(Group {
                 index: Index(index),
-                members: Membership {
-                    voters: voters.to_vec(),
-                    ..Membership::default()
-                },
+                members: Membership { voters: voters.to_vec(), ..Membership::default() },
                 is_settled,
             })
         };
         let mut book = book_with_voters(
-            &[
-                member_without_details(1),
-                member_without_details(2),
-                node_4.clone(),
-            ],
+            &[member_without_details(1), member_without_details(2), node_4.clone()],
             true,
         );
         book.set_group_zero(group_with(
@@ -330,21 +286,14 @@ mod tests {
             12,
             false,
         ));
-        assert_eq!(
-            book.locations(NodeId(1))[&NodeId(4)].addresses,
-            [host(40)],
-            "it may lead"
-        );
+        assert_eq!(book.locations(NodeId(1))[&NodeId(4)].addresses, [host(40)], "it may lead");
         book.set_group_zero(group_with(
             &[member_without_details(1), member_without_details(2)],
             12,
             true,
         ));
         let locations = book.locations(NodeId(1));
-        assert!(
-            locations.contains_key(&NodeId(4)),
-            "it may wait for responses"
-        );
+        assert!(locations.contains_key(&NodeId(4)), "it may wait for responses");
         book.end_grace_period();
         assert!(!book.locations(NodeId(1)).contains_key(&NodeId(4)));
     }
@@ -369,16 +318,13 @@ mod tests {
 
     #[test]
     fn address_dropped_by_one_group_is_kept_for_another() {
-        let mut book = book_with_voters(
-            &[member_without_details(1), member_without_details(2)],
-            true,
-        );
+        let mut book =
+            book_with_voters(&[member_without_details(1), member_without_details(2)], true);
         let node_4 = member(NodeId(4), DiskId(7), loopback_address(40));
         let node_3 = member(NodeId(3), DiskId::default(), loopback_address(30));
-        assert!(book.set_other_group(
-            GroupId(7),
-            [member_without_details(1), node_3, node_4.clone()]
-        ));
+        assert!(
+            book.set_other_group(GroupId(7), [member_without_details(1), node_3, node_4.clone()])
+        );
         assert!(
             !book.set_other_group(
                 GroupId(8),
@@ -395,14 +341,9 @@ mod tests {
 
     #[test]
     fn clients_learn_of_nodes_that_belong_only_to_another_group() {
-        let mut book = book_with_voters(
-            &[member_without_details(1), member_without_details(2)],
-            true,
-        );
-        book.set_other_group(
-            GroupId(7),
-            [member(NodeId(4), DiskId(7), loopback_address(40))],
-        );
+        let mut book =
+            book_with_voters(&[member_without_details(1), member_without_details(2)], true);
+        book.set_other_group(GroupId(7), [member(NodeId(4), DiskId(7), loopback_address(40))]);
         let advertised_addresses = book.addresses_for_clients(NodeId(1));
         assert_eq!(advertised_addresses[&NodeId(4)], [host(40)]);
         assert!(!advertised_addresses.contains_key(&NodeId(3)));

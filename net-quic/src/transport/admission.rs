@@ -125,9 +125,7 @@ impl Admissions {
 impl Shared {
     /// The hello that this node sends to another node.
     pub(crate) fn hello(&self) -> Hello {
-        self.hello
-            .clone()
-            .with_claim(&self.admissions.state().claim)
+        self.hello.clone().with_claim(&self.admissions.state().claim)
     }
 
     pub(crate) fn disk_policy(&self, peer: NodeId) -> DiskPolicy<'_> {
@@ -154,24 +152,16 @@ impl Shared {
         let (replica_number, rosters) = (state.running_replica_number, state.rosters.clone());
         drop(state);
         if gate.replica_number != replica_number {
-            *gate = GateState {
-                replica_number,
-                ..GateState::default()
-            };
+            *gate = GateState { replica_number, ..GateState::default() };
         }
         let bootstrap_disk = self.bootstrap.bootstrap_disk(GROUP_ZERO, peer.node);
         // Until the replica runs, its rosters are unknown, and this node's hello claims that it is
         // an initial member.
-        let verdict = peer
-            .claim()
-            .filter(|_| replica_number.is_some())
-            .map(|claim| {
-                let history = PeerHistory::new(bootstrap_disk, gate.accepted_claim.as_ref());
-                (admit(rosters.as_deref(), peer.node, &claim, history), claim)
-            });
-        peer.gate
-            .is_open
-            .store(matches!(verdict, Some((Ok(()), _))), SeqCst);
+        let verdict = peer.claim().filter(|_| replica_number.is_some()).map(|claim| {
+            let history = PeerHistory::new(bootstrap_disk, gate.accepted_claim.as_ref());
+            (admit(rosters.as_deref(), peer.node, &claim, history), claim)
+        });
+        peer.gate.is_open.store(matches!(verdict, Some((Ok(()), _))), SeqCst);
         gate.rejected_claim = None;
         match verdict {
             Some((Ok(()), claim)) => gate.accepted_claim = Some(claim),

@@ -68,10 +68,7 @@ impl Bootstrap {
     /// Holds back the messages of `group` until [`release`](Self::release).
     pub(crate) fn hold(&self, group: GroupId, awaited_nodes: BTreeSet<NodeId>) -> Arc<Hold> {
         let awaited_nodes = Mutex::new(awaited_nodes);
-        let hold = Arc::new(Hold {
-            group,
-            awaited_nodes,
-        });
+        let hold = Arc::new(Hold { group, awaited_nodes });
         let mut holds = locked(&self.holds);
         holds.insert(group, Arc::clone(&hold));
         self.has_holds.store(true, SeqCst);
@@ -100,10 +97,7 @@ impl Bootstrap {
     /// The nodes that any group waits for.
     pub(crate) fn awaited_nodes(&self) -> BTreeSet<NodeId> {
         let holds = locked(&self.holds);
-        holds
-            .values()
-            .flat_map(|hold| hold.awaited_nodes())
-            .collect()
+        holds.values().flat_map(|hold| hold.awaited_nodes()).collect()
     }
 
     /// Waits until a group has no hold.
@@ -175,11 +169,7 @@ impl Shared {
         };
         let group_disk = self.bootstrap.bootstrap_disk(group, peer);
         let listed_disk = self.bootstrap.listed_disk(group, peer);
-        TransferMessage::Disk {
-            first: first_disk,
-            of_group: group_disk,
-            listed: listed_disk,
-        }
+        TransferMessage::Disk { first: first_disk, of_group: group_disk, listed: listed_disk }
     }
 }
 

@@ -194,9 +194,7 @@ async fn read_message(
     let Some(frame) = frame.map_err(stream_lost)? else {
         return Ok(None);
     };
-    TransferMessage::decode(frame)
-        .map(Some)
-        .map_err(stream_lost)
+    TransferMessage::decode(frame).map(Some).map_err(stream_lost)
 }
 
 /// Sends one query on a new stream, and returns the reply.
@@ -239,10 +237,7 @@ pub(crate) async fn send(
     let (store, id) = (Arc::clone(&transfers.store), manifest.id);
     let file = blocking(move || store.outgoing(id)).await?;
     // A snapshot that replaced a corrupt one may differ in size from the protocol's manifest.
-    let manifest = &Manifest {
-        size: file.size(),
-        ..manifest.clone()
-    };
+    let manifest = &Manifest { size: file.size(), ..manifest.clone() };
     let file = Arc::new(Mutex::new(file));
     let (mut previous_bytes, mut disconnected_at) = (0, None);
     loop {
@@ -282,11 +277,8 @@ async fn try_send(
     let open_result = open_result.map_err(|_| BulkError::Queued(deadline))?;
     let (mut stream, responses) = open_result.map_err(stream_lost)?;
     let _ = stream.set_priority(PRIORITY);
-    let offer = TransferMessage::Offer {
-        group: transfers.group,
-        epoch,
-        manifest: manifest.clone(),
-    };
+    let offer =
+        TransferMessage::Offer { group: transfers.group, epoch, manifest: manifest.clone() };
     write_message(&mut stream, &offer).await?;
     let mut responses = FrameReader::new(responses, MESSAGE_BYTES_MAX, deadline);
     let response = match read_message(&mut responses, deadline).await {
@@ -326,9 +318,7 @@ async fn send_file(
     let bytes_per_second = shared.limits.snapshot_bytes_per_second.max(1) as f64;
     // Keep chunks small at low rates: after a second without progress, the leader probes whether
     // the snapshot is still needed.
-    let max_chunk_bytes = CHUNK_BYTES
-        .min((bytes_per_second / 5.0) as usize)
-        .max(1 << 10);
+    let max_chunk_bytes = CHUNK_BYTES.min((bytes_per_second / 5.0) as usize).max(1 << 10);
     loop {
         let file = Arc::clone(file);
         let chunk = blocking(move || {
@@ -346,10 +336,7 @@ async fn send_file(
         // Do not make up for lost time, because a burst would delay all other traffic.
         next_send_at = next_send_at.max(Instant::now())
             + Duration::from_secs_f64(chunk.len() as f64 / bytes_per_second);
-        stream
-            .write_chunk(chunk.into())
-            .await
-            .map_err(stream_lost)?;
+        stream.write_chunk(chunk.into()).await.map_err(stream_lost)?;
         sleep_until(next_send_at).await;
     }
     stream.finish().map_err(stream_lost)
@@ -404,11 +391,7 @@ mod tests {
             size: u64::MAX,
         };
         for message in [
-            TransferMessage::Offer {
-                group: GroupId(7),
-                epoch: Epoch::of_term(5),
-                manifest,
-            },
+            TransferMessage::Offer { group: GroupId(7), epoch: Epoch::of_term(5), manifest },
             TransferMessage::Go { offset: u64::MAX },
             TransferMessage::Have,
             TransferMessage::At { bytes: 300 },
@@ -444,10 +427,8 @@ mod tests {
                 assert_eq!(TransferMessage::decode(reencoded.into()), Ok(message));
             }
         };
-        let corpus_dir = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/src/transport/__fuzz__/snapshot_transfers"
-        );
+        let corpus_dir =
+            concat!(env!("CARGO_MANIFEST_DIR"), "/src/transport/__fuzz__/snapshot_transfers");
         consensus_core::fuzz::replay(corpus_dir, check_round_trip);
         bolero::check!(name = "snapshot_transfers").for_each(check_round_trip);
     }

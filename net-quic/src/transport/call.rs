@@ -18,13 +18,24 @@ pub(crate) enum ClientRequest {
         body: Bytes,
     },
     /// Requests the node's status.
-    Inspect { id: u64 },
+    Inspect {
+        id: u64,
+    },
     /// Changes emulated links. Operators only.
-    Link { id: u64, command: String },
+    Link {
+        id: u64,
+        command: String,
+    },
     /// Changes the membership or the leader. Operators only.
-    Manage { id: u64, what: Manage },
+    Manage {
+        id: u64,
+        what: Manage,
+    },
     /// Writes a snapshot for a backup once the state covers index `from`. Operators only.
-    KeepBackup { id: u64, from: Index },
+    KeepBackup {
+        id: u64,
+        from: Index,
+    },
     /// Reads a byte range of that snapshot. Operators only.
     ReadBackup {
         id: u64,
@@ -266,10 +277,7 @@ mod tests {
         });
         let mut bytes = Vec::new();
         group_request.encode(&mut bytes);
-        assert_eq!(
-            ClientRequest::decode(bytes.into()),
-            Ok(group_request.clone())
-        );
+        assert_eq!(ClientRequest::decode(bytes.into()), Ok(group_request.clone()));
         let mut bytes = Vec::new();
         for_group(group_request).encode(&mut bytes);
         assert!(ClientRequest::decode(bytes.into()).is_err());
@@ -301,10 +309,7 @@ mod tests {
             let decoded = ClientResponse::decode(bytes.into());
             assert_eq!(
                 decoded,
-                Ok(ClientResponse::Refused {
-                    id: 7,
-                    reason: WireRefusal(refusal)
-                })
+                Ok(ClientResponse::Refused { id: 7, reason: WireRefusal(refusal) })
             );
         }
     }

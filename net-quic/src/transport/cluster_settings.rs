@@ -189,9 +189,7 @@ impl ClusterSettings {
         let state = self.read();
         let scopes = [None, scope].map(|scope| state.local.get(&scope));
         let values = scopes.into_iter().flatten();
-        values
-            .flat_map(|values| SettingValues::clone(values))
-            .collect()
+        values.flat_map(|values| SettingValues::clone(values)).collect()
     }
 
     /// Registers a connection. `announces_settings`: the peer's release exchanges settings.
@@ -205,10 +203,7 @@ impl ClusterSettings {
             state.last_connection_id += 1;
             let id = ConnectionId(state.last_connection_id);
             let (progress, unsent_scopes) = match announces_settings {
-                true => (
-                    ExchangeProgress::Incomplete,
-                    state.local.keys().copied().collect(),
-                ),
+                true => (ExchangeProgress::Incomplete, state.local.keys().copied().collect()),
                 false => (ExchangeProgress::Unsupported, BTreeSet::new()),
             };
             let remote = RemoteSettings {
@@ -262,11 +257,7 @@ impl ClusterSettings {
             let remote = state.remotes.get_mut(&connection);
             let unsent_scopes = remote.map(|remote| std::mem::take(&mut remote.unsent_scopes));
             let with_values = |scope| (scope, state.local.get(&scope).cloned());
-            unsent_scopes
-                .into_iter()
-                .flatten()
-                .map(with_values)
-                .collect()
+            unsent_scopes.into_iter().flatten().map(with_values).collect()
         })
     }
 

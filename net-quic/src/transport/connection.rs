@@ -116,18 +116,14 @@ async fn attach(
     established: &EstablishedConnection,
     is_dialer: bool,
 ) -> Result<[u64; 3], CloseReason> {
-    let is_dialed_by_lower_id = if is_dialer {
-        shared.hello.node < peer.node
-    } else {
-        peer.node < shared.hello.node
-    };
+    let is_dialed_by_lower_id =
+        if is_dialer { shared.hello.node < peer.node } else { peer.node < shared.hello.node };
     let lost_error = |error: String| CloseReason::new(Counter::PeersLost, error);
     let mut streams = Vec::with_capacity(CLASSES.len());
     for (class_index, class) in CLASSES.into_iter().enumerate() {
         let open_future = timeout(shared.limits.handshake_deadline, connection.open_uni());
-        let open_result = open_future
-            .await
-            .map_err(|_| lost_error("the node accepts no streams".into()))?;
+        let open_result =
+            open_future.await.map_err(|_| lost_error("the node accepts no streams".into()))?;
         let mut stream = open_result.map_err(|error| lost_error(error.to_string()))?;
         // Prioritize control messages over log entries, and log entries over bulk data.
         let _ = stream.set_priority(1 - class_index as i32);
@@ -163,14 +159,8 @@ async fn attach(
         shared.spawn(unfinished_frame.write());
     }
     if let Some((previous_connection, is_same_incarnation)) = adoption.previous {
-        shared
-            .stats
-            .add(Counter::Duplicate, u64::from(is_same_incarnation));
-        let linger = if is_same_incarnation {
-            REPLACED_LINGER
-        } else {
-            Duration::ZERO
-        };
+        shared.stats.add(Counter::Duplicate, u64::from(is_same_incarnation));
+        let linger = if is_same_incarnation { REPLACED_LINGER } else { Duration::ZERO };
         shared.spawn(async move {
             sleep(linger).await;
             previous_connection.close(CLOSED, b"replaced by a newer connection");
@@ -223,11 +213,8 @@ async fn serve(
     };
     let opened_classes = Arc::new(Mutex::new([false; 3]));
     let expiry = wait_for_expiry(shared, established.name.not_after, is_dialer);
-    let exchange_task = exchange.run(
-        established.send,
-        established.frames,
-        shared.limits.frame_deadline,
-    );
+    let exchange_task =
+        exchange.run(established.send, established.frames, shared.limits.frame_deadline);
     let revocation = shared.wait_until_revoked(connection);
     tokio::pin!(expiry, revocation, exchange_task);
     loop {
@@ -279,10 +266,7 @@ async fn wait_for_expiry(shared: &Shared, not_after: SystemTime, is_dialer: bool
         return CloseReason::new(Counter::CertificateExpired, "the certificate has expired");
     }
     sleep(max_age).await;
-    CloseReason::new(
-        Counter::PeersLost,
-        "the connection has reached its maximum age",
-    )
+    CloseReason::new(Counter::PeersLost, "the connection has reached its maximum age")
 }
 
 /// Where the messages of a stream come from.
@@ -307,32 +291,19 @@ async fn read_stream(
     let header_read = header_read
         .map_err(|_| CloseReason::new(Counter::FrameTimeout, "a stream without a class"))?;
     header_read.map_err(|error| CloseReason::new(Counter::PeersLost, error.to_string()))?;
-    let class = CLASSES
-        .into_iter()
-        .find(|class| class_byte(*class) == header[0]);
+    let class = CLASSES.into_iter().find(|class| class_byte(*class) == header[0]);
     let class = class.ok_or_else(|| {
-        CloseReason::new(
-            Counter::Undecodable,
-            format!("unknown class {} of a stream", header[0]),
-        )
+        CloseReason::new(Counter::Undecodable, format!("unknown class {} of a stream", header[0]))
     })?;
     let is_duplicate = {
-        let mut opened_classes = opened_classes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut opened_classes = opened_classes.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::replace(&mut opened_classes[index_of_class(class)], true)
     };
     if is_duplicate {
-        return Err(CloseReason::new(
-            Counter::Undecodable,
-            "two streams of one class",
-        ));
+        return Err(CloseReason::new(Counter::Undecodable, "two streams of one class"));
     }
-    let mut frames = FrameReader::new(
-        stream,
-        shared.limits.frame_bytes_max,
-        shared.limits.frame_deadline,
-    );
+    let mut frames =
+        FrameReader::new(stream, shared.limits.frame_bytes_max, shared.limits.frame_deadline);
     let mut batch = Vec::new();
     loop {
         let mut group = None;
@@ -353,9 +324,7 @@ async fn read_stream(
             batch.push(message);
         }
         if let Some(group) = group {
-            shared
-                .stats
-                .record_received(class, frame_count, received_bytes);
+            shared.stats.record_received(class, frame_count, received_bytes);
             deliver(shared, peer, source, group, &mut batch).await?;
         }
         if !frames.fill().await? {
@@ -421,10 +390,7 @@ async fn deliver(
         Ok(DeliveryOutcome::Stale(stale_count)) => {
             // Closing the connection counts one more.
             shared.stats.add(Counter::StaleBoot, stale_count as u64 - 1);
-            Err(CloseReason::new(
-                Counter::StaleBoot,
-                "a frame from before the node's restart",
-            ))
+            Err(CloseReason::new(Counter::StaleBoot, "a frame from before the node's restart"))
         }
         Err(error) => Err(CloseReason::new(Counter::Undecodable, error.to_string())),
     }

@@ -175,9 +175,8 @@ async fn run_until_replacement_due(
     own_expiry: SystemTime,
 ) -> bool {
     let earliest_expiry = own_expiry.min(established.name.not_after);
-    let remaining_validity = earliest_expiry
-        .duration_since(platform::wall_clock())
-        .unwrap_or_default();
+    let remaining_validity =
+        earliest_expiry.duration_since(platform::wall_clock()).unwrap_or_default();
     let max_age = age_max(shared.limits.connection_age, remaining_validity);
     let replace_at = deadline::from_now(max_age - (max_age / 4).mul_f64(shared.jitter()));
     let (lost_tx, lost_rx) = oneshot::channel::<()>();
@@ -217,9 +216,7 @@ async fn dial(
     };
     let connect_race = race::first_success(addresses, async |address| {
         let handshake_failed = |reason: String| CloseReason::new(Counter::HandshakeFailed, reason);
-        let connecting = shared
-            .quinn
-            .connect_with(shared.dialer_config(), address, &server_name);
+        let connecting = shared.quinn.connect_with(shared.dialer_config(), address, &server_name);
         let connecting = connecting.map_err(|error| handshake_failed(error.to_string()))?;
         let timeout_error = |_| CloseReason::new(Counter::HandshakeTimeout, "no handshake in time");
         let connect_result = timeout(deadline, connecting).await.map_err(timeout_error)?;
@@ -255,8 +252,5 @@ fn most_informative_failure(mut failures: Vec<CloseReason>) -> CloseReason {
 }
 
 const fn is_unreachable(close_reason: &CloseReason) -> bool {
-    matches!(
-        close_reason.counter,
-        Counter::PeersLost | Counter::HandshakeTimeout
-    )
+    matches!(close_reason.counter, Counter::PeersLost | Counter::HandshakeTimeout)
 }

@@ -30,48 +30,35 @@ pub(crate) struct EmulatedSocket {
 
 impl fmt::Debug for EmulatedSocket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Emulated")
-            .field("control", &self.control)
-            .finish_non_exhaustive()
+        f.debug_struct("Emulated").field("control", &self.control).finish_non_exhaustive()
     }
 }
 
 impl EmulatedSocket {
     pub(crate) const fn new(socket: Arc<dyn AsyncUdpSocket>, control: LinkControl) -> Self {
-        Self {
-            socket,
-            control,
-            delay_line: OnceLock::new(),
-        }
+        Self { socket, control, delay_line: OnceLock::new() }
     }
 
     fn delay_line(&self) -> &Arc<DelayLine> {
-        self.delay_line
-            .get_or_init(|| DelayLine::start(Arc::clone(&self.socket)))
+        self.delay_line.get_or_init(|| DelayLine::start(Arc::clone(&self.socket)))
     }
 
     /// Sends one datagram according to `delivery`.
     fn send(&self, transmit: &Transmit<'_>, contents: &[u8], delivery: PacketDelivery) {
         let queue_delay =
-            self.control
-                .enqueue(transmit.destination, contents.len(), Instant::now());
+            self.control.enqueue(transmit.destination, contents.len(), Instant::now());
         let Some(queue_delay) = queue_delay else {
             return;
         };
         for delay in delivery.copies.into_iter().flatten() {
             let delay = queue_delay + delay;
-            let datagram = Transmit {
-                contents,
-                segment_size: None,
-                ..transmit.clone()
-            };
+            let datagram = Transmit { contents, segment_size: None, ..transmit.clone() };
             let has_earlier_packet =
                 |delay_line: &Arc<DelayLine>| delay_line.has_in_flight_to(datagram.destination);
             let must_delay =
                 !delay.is_zero() || self.delay_line.get().is_some_and(has_earlier_packet);
             if must_delay || self.socket.try_send(&datagram).is_err() {
-                self.delay_line()
-                    .enqueue(&datagram, delay, delivery.may_overtake);
+                self.delay_line().enqueue(&datagram, delay, delivery.may_overtake);
             }
         }
     }
@@ -93,23 +80,13 @@ impl AsyncUdpSocket for EmulatedSocket {
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         if !self.control.is_active()
-            && self
-                .delay_line
-                .get()
-                .is_none_or(|delay_line| delay_line.is_idle())
+            && self.delay_line.get().is_none_or(|delay_line| delay_line.is_idle())
         {
             return self.socket.try_send(transmit);
         }
-        let segment_bytes = transmit
-            .segment_size
-            .unwrap_or(transmit.contents.len())
-            .max(1);
+        let segment_bytes = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         for contents in transmit.contents.chunks(segment_bytes) {
-            self.send(
-                transmit,
-                contents,
-                self.control.draw_delivery(transmit.destination),
-            );
+            self.send(transmit, contents, self.control.draw_delivery(transmit.destination));
         }
         Ok(())
     }
@@ -198,10 +175,7 @@ impl Eq for Packet {}
 
 impl DelayLine {
     fn start(socket: Arc<dyn AsyncUdpSocket>) -> Arc<Self> {
-        let delay_line = Arc::new(Self {
-            queue: Mutex::default(),
-            changed: Condvar::new(),
-        });
+        let delay_line = Arc::new(Self { queue: Mutex::default(), changed: Condvar::new() });
         let thread_line = Arc::clone(&delay_line);
         let builder = thread::Builder::new().name("emulated-link".into());
         let spawn_result = builder.spawn(move || thread_line.run(&*socket));
@@ -223,10 +197,7 @@ impl DelayLine {
     fn has_in_flight_to(&self, to: SocketAddr) -> bool {
         let queue = self.lock();
         !queue.packets.is_empty()
-            && queue
-                .last_due_by_address
-                .get(&to)
-                .is_some_and(|due_at| *due_at > Instant::now())
+            && queue.last_due_by_address.get(&to).is_some_and(|due_at| *due_at > Instant::now())
     }
 
     fn enqueue(&self, transmit: &Transmit<'_>, delay: Duration, is_reordered: bool) {
@@ -252,10 +223,7 @@ impl DelayLine {
             from: transmit.src_ip,
             contents: transmit.contents.into(),
         };
-        let is_first = queue
-            .packets
-            .peek()
-            .is_none_or(|first| packet.due_at < first.due_at);
+        let is_first = queue.packets.peek().is_none_or(|first| packet.due_at < first.due_at);
         queue.packets.push(packet);
         drop(queue);
         if is_first {
@@ -268,15 +236,10 @@ impl DelayLine {
         while !queue.is_closed {
             let Some(first_packet) = queue.packets.peek() else {
                 queue.last_due_by_address.clear();
-                queue = self
-                    .changed
-                    .wait(queue)
-                    .unwrap_or_else(PoisonError::into_inner);
+                queue = self.changed.wait(queue).unwrap_or_else(PoisonError::into_inner);
                 continue;
             };
-            let time_until_due = first_packet
-                .due_at
-                .saturating_duration_since(Instant::now());
+            let time_until_due = first_packet.due_at.saturating_duration_since(Instant::now());
             if !time_until_due.is_zero() {
                 let wait_result = self.changed.wait_timeout(queue, time_until_due);
                 queue = wait_result.unwrap_or_else(PoisonError::into_inner).0;

@@ -99,10 +99,7 @@ impl Endpoint {
             != (config.cluster, Role::Node(config.node))
         {
             return Err(NetError::WrongIdentity {
-                found: format!(
-                    "{} of cluster {}",
-                    certificate_info.role, certificate_info.cluster
-                ),
+                found: format!("{} of cluster {}", certificate_info.role, certificate_info.cluster),
                 expected: format!("node/{} of cluster {}", config.node, config.cluster),
             });
         }
@@ -168,9 +165,7 @@ impl Endpoint {
         let endpoint = Self { shared, identity };
         endpoint.set_members(config.members);
         let expiry = endpoint.shared.not_after.subscribe();
-        endpoint
-            .shared
-            .spawn(expiry::warn_before_expiry(expiry, "this node"));
+        endpoint.shared.spawn(expiry::warn_before_expiry(expiry, "this node"));
         Ok(endpoint)
     }
 
@@ -197,8 +192,7 @@ impl Endpoint {
     /// Like [`set_members`](Self::set_members), but also accepts host names.
     pub fn set_hosts(&self, hosts: BTreeMap<NodeId, HostAddress>) {
         let hosts = hosts.into_iter().map(|(node, host)| (node, vec![host]));
-        self.shared
-            .update_address_book(|book| book.set_configured(hosts.collect()));
+        self.shared.update_address_book(|book| book.set_configured(hosts.collect()));
     }
 
     /// Replaces the addresses of the nodes, with several for each.
@@ -209,13 +203,9 @@ impl Endpoint {
         let mut addresses_by_node = BTreeMap::<NodeId, Vec<HostAddress>>::new();
         for (node, addresses) in members {
             let dialable_addresses = addresses.into_iter().map(HostAddress::try_from);
-            addresses_by_node
-                .entry(node)
-                .or_default()
-                .extend(dialable_addresses.flatten());
+            addresses_by_node.entry(node).or_default().extend(dialable_addresses.flatten());
         }
-        self.shared
-            .update_address_book(|book| book.set_configured(addresses_by_node));
+        self.shared.update_address_book(|book| book.set_configured(addresses_by_node));
     }
 
     /// Replaces the resolver for host names.
@@ -247,10 +237,7 @@ impl Endpoint {
 
     /// Sets the first disk of each of these peers, which wins if two machines use its node ID.
     pub(crate) fn set_first_disks(&self, disks: &BTreeMap<NodeId, DiskId>) {
-        for (node, disk) in disks
-            .iter()
-            .filter(|(node, _)| **node != self.shared.hello.node)
-        {
+        for (node, disk) in disks.iter().filter(|(node, _)| **node != self.shared.hello.node) {
             self.shared.get_or_create_peer(*node).set_first_disk(*disk);
         }
     }
@@ -298,8 +285,7 @@ impl Endpoint {
     /// Follows the membership of group 0 until its sender is dropped: dials new members and
     /// disconnects removed ones.
     pub(crate) fn follow_membership(&self, mut membership_rx: watch::Receiver<Option<Arc<Group>>>) {
-        self.bootstrap()
-            .follow_membership(GroupId::default(), membership_rx.clone());
+        self.bootstrap().follow_membership(GroupId::default(), membership_rx.clone());
         let shared = Arc::clone(&self.shared);
         self.shared.spawn(async move {
             loop {
@@ -327,9 +313,7 @@ impl Endpoint {
         disk: OwnDisk,
         mut rosters: Option<watch::Receiver<Arc<[Roster]>>>,
     ) {
-        let current_rosters = rosters
-            .as_mut()
-            .map(|receiver| receiver.borrow_and_update().clone());
+        let current_rosters = rosters.as_mut().map(|receiver| receiver.borrow_and_update().clone());
         self.shared.set_own_disk(disk, current_rosters);
         let (shared, Some(mut rosters)) = (Arc::clone(&self.shared), rosters) else {
             return;
@@ -350,8 +334,7 @@ impl Endpoint {
         mut membership_rx: watch::Receiver<Option<Arc<Group>>>,
         initial_disk_of: Box<dyn Fn(NodeId) -> Option<DiskId> + Send + Sync>,
     ) {
-        self.bootstrap()
-            .follow_membership(group_id, membership_rx.clone());
+        self.bootstrap().follow_membership(group_id, membership_rx.clone());
         let shared = Arc::clone(&self.shared);
         let update_address_book = move |mut members: Vec<Member>| {
             let lacks_disk_id = |member: &&mut Member| member.disk == DiskId::default();
@@ -391,20 +374,13 @@ impl Endpoint {
                     // A removed node may be needed to commit its removal, so its grace period
                     // starts only then.
                     for member in &previous_members {
-                        if current_members
-                            .iter()
-                            .all(|other| other.node != member.node)
-                        {
+                        if current_members.iter().all(|other| other.node != member.node) {
                             current_members.push(member.clone());
                         }
                     }
                 }
                 update_address_book(
-                    current_members
-                        .iter()
-                        .cloned()
-                        .chain(previous_members)
-                        .collect(),
+                    current_members.iter().cloned().chain(previous_members).collect(),
                 );
                 let change_result = match timeout(REMOVAL_GRACE, membership_rx.changed()).await {
                     Ok(change_result) => change_result,
@@ -433,8 +409,7 @@ impl Endpoint {
         inbound: impl Inbound<M>,
     ) -> Peers<M> {
         // Peers drop the messages of a group that was not announced.
-        self.cluster_settings()
-            .declare(Some(group), SettingValues::new());
+        self.cluster_settings().declare(Some(group), SettingValues::new());
         let handler: Arc<dyn Deliver> = Arc::new(TypedHandler::<M, _>::new(inbound));
         let handlers = &self.shared.handlers_by_group;
         let mut handlers = handlers.write().unwrap_or_else(PoisonError::into_inner);
@@ -453,9 +428,8 @@ impl Endpoint {
     ) -> Arc<SnapshotTransfers> {
         let transfers = SnapshotTransfers::new(&self.shared, group, store, reports);
         let transfers_by_group = &self.shared.transfers_by_group;
-        let mut transfers_by_group = transfers_by_group
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut transfers_by_group =
+            transfers_by_group.write().unwrap_or_else(PoisonError::into_inner);
         transfers_by_group.insert(group, Arc::clone(&transfers));
         transfers
     }
@@ -464,10 +438,7 @@ impl Endpoint {
     /// [`serve_group`](Self::serve_group) for a group.
     pub(crate) fn unregister_group(&self, group: GroupId) {
         let shared = &self.shared;
-        let mut handlers = shared
-            .handlers_by_group
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut handlers = shared.handlers_by_group.write().unwrap_or_else(PoisonError::into_inner);
         handlers.remove(&group);
         drop(handlers);
         shared.cluster_settings.withdraw(group);
@@ -582,11 +553,7 @@ impl Endpoint {
         self.shared.quinn.close(close::CLOSED, b"shutting down");
         self.shared.abort_tasks();
         let _ = timeout(DRAIN_TIMEOUT, self.shared.quinn.wait_idle()).await;
-        self.shared
-            .peer_table
-            .all()
-            .iter()
-            .for_each(|peer| peer.shutdown());
+        self.shared.peer_table.all().iter().for_each(|peer| peer.shutdown());
         let socket_released = socket::release(&self.shared.quinn, &self.shared.socket);
         if timeout(DRAIN_TIMEOUT, socket_released).await.is_err() {
             tracing::warn!("the node has stopped, but its address is still in use");
@@ -608,9 +575,7 @@ impl Endpoint {
 impl Drop for Endpoint {
     fn drop(&mut self) {
         self.shared.abort_tasks();
-        self.shared
-            .quinn
-            .close(close::CLOSED, close::DROPPED_REASON);
+        self.shared.quinn.close(close::CLOSED, close::DROPPED_REASON);
     }
 }
 

@@ -30,10 +30,8 @@ pub(crate) struct Flusher {
 impl Flusher {
     /// Schedules the marked queues for flushing and clears their marks.
     pub(crate) fn add(&self, batch: &mut [UnflushedPeer]) {
-        let mut scheduled_peers = self
-            .unflushed_peers
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut scheduled_peers =
+            self.unflushed_peers.lock().unwrap_or_else(PoisonError::into_inner);
         let was_empty = scheduled_peers.is_empty();
         for (peer, flush_flags) in batch {
             let flush_flags = std::mem::take(flush_flags);
@@ -65,10 +63,7 @@ impl Flusher {
             self.wake.notified().await;
             yield_now().await;
             let unflushed_peers = std::mem::take(
-                &mut *self
-                    .unflushed_peers
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner),
+                &mut *self.unflushed_peers.lock().unwrap_or_else(PoisonError::into_inner),
             );
             for mut unflushed_peer in unflushed_peers {
                 flush(&mut unflushed_peer);

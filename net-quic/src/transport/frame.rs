@@ -49,19 +49,12 @@ pub(crate) struct FrameSplitter {
 
 impl FrameSplitter {
     pub(crate) fn new(max_bytes: u32) -> Self {
-        Self {
-            input: Bytes::new(),
-            partial_frame: Vec::new(),
-            max_frame_bytes: max_bytes,
-        }
+        Self { input: Bytes::new(), partial_frame: Vec::new(), max_frame_bytes: max_bytes }
     }
 
     /// Adds received bytes. Call only after [`next`](Self::next) has returned `None`.
     pub(crate) fn add(&mut self, bytes: Bytes) {
-        debug_assert!(
-            self.input.is_empty(),
-            "frames are taken before more is read"
-        );
+        debug_assert!(self.input.is_empty(), "frames are taken before more is read");
         self.input = bytes;
     }
 
@@ -123,23 +116,19 @@ impl FrameSplitter {
 
     fn reserve(&mut self, frame_length: usize) {
         let buffered_bytes = self.partial_frame.len() + self.input.len();
-        let (capacity, target_capacity) = (
-            self.partial_frame.capacity(),
-            frame_length.min(RESERVE_FACTOR * buffered_bytes),
-        );
+        let (capacity, target_capacity) =
+            (self.partial_frame.capacity(), frame_length.min(RESERVE_FACTOR * buffered_bytes));
         // Reserve the full size as soon as that is allowed: a later reallocation would copy more.
         if capacity < buffered_bytes.min(frame_length)
             || (capacity < frame_length && target_capacity == frame_length)
         {
-            self.partial_frame
-                .reserve_exact(target_capacity - self.partial_frame.len());
+            self.partial_frame.reserve_exact(target_capacity - self.partial_frame.len());
         }
     }
 
     fn buffer_partial(&mut self, max_bytes: usize) {
         let byte_count = max_bytes.min(self.input.len());
-        self.partial_frame
-            .extend_from_slice(&self.input[..byte_count]);
+        self.partial_frame.extend_from_slice(&self.input[..byte_count]);
         self.input.advance(byte_count);
     }
 }
@@ -293,21 +282,10 @@ mod tests {
                 return;
             };
             let single_chunk_result = split_frames(bytes, bytes.len().max(1));
-            assert_eq!(
-                split_frames(bytes, usize::from(*chunk_bytes).max(1)),
-                single_chunk_result
-            );
-            assert!(
-                single_chunk_result
-                    .0
-                    .iter()
-                    .all(|frame| (1..=40).contains(&frame.len()))
-            );
-            let consumed_bytes: usize = single_chunk_result
-                .0
-                .iter()
-                .map(|frame| PREFIX_BYTES + frame.len())
-                .sum();
+            assert_eq!(split_frames(bytes, usize::from(*chunk_bytes).max(1)), single_chunk_result);
+            assert!(single_chunk_result.0.iter().all(|frame| (1..=40).contains(&frame.len())));
+            let consumed_bytes: usize =
+                single_chunk_result.0.iter().map(|frame| PREFIX_BYTES + frame.len()).sum();
             assert!(consumed_bytes <= bytes.len());
         };
         let corpus_dir = concat!(env!("CARGO_MANIFEST_DIR"), "/src/transport/__fuzz__/frames");
@@ -319,10 +297,7 @@ mod tests {
     fn a_length_over_the_limit_is_refused_before_its_bytes_are_kept() {
         let mut splitter = FrameSplitter::new(100);
         splitter.add(Bytes::from_static(&[0xff, 0xff, 0xff, 0xff]));
-        assert!(matches!(
-            splitter.next(),
-            Err(FrameError::Oversize(u32::MAX))
-        ));
+        assert!(matches!(splitter.next(), Err(FrameError::Oversize(u32::MAX))));
         assert_eq!(splitter.partial_frame.capacity(), 0);
     }
 

@@ -46,10 +46,7 @@ pub(crate) struct TypedHandler<M, I> {
 
 impl<M, I> TypedHandler<M, I> {
     pub(crate) const fn new(inbound: I) -> Self {
-        Self {
-            inbound,
-            message: PhantomData,
-        }
+        Self { inbound, message: PhantomData }
     }
 }
 
@@ -70,9 +67,7 @@ impl<M: Wire + Send + 'static, I: Inbound<M>> Deliver for TypedHandler<M, I> {
                 if !peer.is_current_incarnation(incarnation) {
                     return Ok(DeliveryOutcome::Stale(1 + frames.len()));
                 }
-                self.inbound
-                    .receive(peer.node, message, encoded_bytes)
-                    .await;
+                self.inbound.receive(peer.node, message, encoded_bytes).await;
             }
             Ok(DeliveryOutcome::All)
         })

@@ -29,20 +29,13 @@ pub struct Peers<M> {
 
 impl<M> fmt::Debug for Peers<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Peers")
-            .field("group", &self.group)
-            .finish_non_exhaustive()
+        f.debug_struct("Peers").field("group", &self.group).finish_non_exhaustive()
     }
 }
 
 impl<M> Peers<M> {
     pub(crate) const fn new(shared: Arc<Shared>, group: GroupId) -> Self {
-        Self {
-            shared,
-            group,
-            unflushed_peers: Vec::new(),
-            message: PhantomData,
-        }
+        Self { shared, group, unflushed_peers: Vec::new(), message: PhantomData }
     }
 
     pub(crate) fn shared(&self) -> &Shared {
@@ -106,10 +99,7 @@ impl<M: Wire> Peers<M> {
             },
         );
         match push_result {
-            PushResult::Queued {
-                bytes,
-                dropped: dropped_count,
-            } => {
+            PushResult::Queued { bytes, dropped: dropped_count } => {
                 flush_flags[index_of_class(class)] = true;
                 stats.record_sent(class, bytes);
                 stats.add(Counter::DroppedFull, dropped_count as u64);

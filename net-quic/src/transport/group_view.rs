@@ -30,11 +30,8 @@ impl Field for GroupView {
     }
 
     fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
-        let (epoch, leader, index) = (
-            Epoch::take(input)?,
-            Field::take(input)?,
-            Index::take(input)?,
-        );
+        let (epoch, leader, index) =
+            (Epoch::take(input)?, Field::take(input)?, Index::take(input)?);
         let members = <Vec<(NodeId, Vec<String>)> as Field>::take(input)?;
         // Skip address formats of later releases that this one cannot parse.
         let parse_addresses = |addresses: Vec<String>| {

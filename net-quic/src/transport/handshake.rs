@@ -82,15 +82,10 @@ pub(crate) fn peer_certificate_info(
 ) -> Result<Name, CloseReason> {
     let unnamed_error = |reason: String| CloseReason::new(Counter::UnnamedCertificate, reason);
     let chain = peer_chain(connection);
-    let leaf = chain
-        .first()
-        .ok_or_else(|| unnamed_error("no certificate was presented".into()))?;
+    let leaf = chain.first().ok_or_else(|| unnamed_error("no certificate was presented".into()))?;
     let certificate_info = Name::of(leaf).map_err(|error| unnamed_error(error.to_string()))?;
     if certificate_info.cluster != own_hello.cluster {
-        let reason = format!(
-            "the certificate belongs to cluster {}",
-            certificate_info.cluster
-        );
+        let reason = format!("the certificate belongs to cluster {}", certificate_info.cluster);
         return Err(CloseReason::new(Counter::WrongCluster, reason));
     }
     Ok(certificate_info)
@@ -111,10 +106,8 @@ fn check_hello(
         _ => NodeId(0),
     };
     if hello.node != certified_node {
-        let reason = format!(
-            "a certificate of {} claims to be node {}",
-            certificate_info.role, hello.node
-        );
+        let reason =
+            format!("a certificate of {} claims to be node {}", certificate_info.role, hello.node);
         return Err(CloseReason::new(Counter::IdentityMismatch, reason));
     }
     newest_common_version(&own_hello.versions, &hello.versions).ok_or_else(|| {
@@ -184,9 +177,7 @@ async fn with_deadline<T>(
     hello_exchange: impl Future<Output = Result<T, CloseReason>>,
 ) -> Result<T, CloseReason> {
     let timeout_error = || CloseReason::new(Counter::HandshakeTimeout, "no hello in time");
-    timeout(deadline, hello_exchange)
-        .await
-        .unwrap_or_else(|_| Err(timeout_error()))
+    timeout(deadline, hello_exchange).await.unwrap_or_else(|_| Err(timeout_error()))
 }
 
 fn connection_lost(error: quinn::ConnectionError) -> CloseReason {
@@ -214,14 +205,7 @@ pub(crate) async fn run_as_dialer(
         write_hello(&mut send_stream, own_hello).await?;
         let mut frames = FrameReader::new(recv_stream, Hello::BYTES, limits.handshake_deadline);
         let hello = read_hello(&mut frames, limits.handshake_deadline).await?;
-        establish(
-            certificate_info,
-            hello,
-            own_hello,
-            send_stream,
-            frames,
-            limits,
-        )
+        establish(certificate_info, hello, own_hello, send_stream, frames, limits)
     })
     .await
 }
@@ -239,14 +223,8 @@ pub(crate) async fn run_as_listener<T>(
         let (send_stream, recv_stream) = connection.accept_bi().await.map_err(connection_lost)?;
         let mut frames = FrameReader::new(recv_stream, Hello::BYTES, limits.handshake_deadline);
         let hello = read_hello(&mut frames, limits.handshake_deadline).await?;
-        let mut established = establish(
-            certificate_info,
-            hello,
-            own_hello,
-            send_stream,
-            frames,
-            limits,
-        )?;
+        let mut established =
+            establish(certificate_info, hello, own_hello, send_stream, frames, limits)?;
         // Close with the reason before the stream is dropped. Otherwise the dialer would see the
         // end of the stream first, and report that.
         let admission =
@@ -291,10 +269,7 @@ mod tests {
     #[test]
     fn a_stream_whose_connection_is_lost_reports_the_cause() {
         let read_error = ReadError::ConnectionLost(quinn::ConnectionError::TimedOut);
-        assert_eq!(
-            CloseReason::from(FrameError::Lost(read_error)).reason,
-            "timed out"
-        );
+        assert_eq!(CloseReason::from(FrameError::Lost(read_error)).reason, "timed out");
     }
 
     /// A client sends requests as soon as it has the node's hello, and would lose them if it were
@@ -337,11 +312,8 @@ mod tests {
             }
             Ok(sent_frame_count())
         };
-        let (certificate_result, listener_hello, dialer_hello) = (
-            peer_certificate_info(&connection, &hello(node)),
-            hello(node),
-            hello(NodeId(0)),
-        );
+        let (certificate_result, listener_hello, dialer_hello) =
+            (peer_certificate_info(&connection, &hello(node)), hello(node), hello(NodeId(0)));
         let (listener_result, dialer_result) = tokio::join!(
             run_as_listener(
                 &connection,

@@ -60,10 +60,8 @@ impl ClaimDetails {
             let mut input = &bytes[..];
             (input.get_u16_le(), Index(input.get_u64_le()))
         });
-        (*is_joining <= 1 && rest.is_empty()).then(|| Self {
-            is_joining: *is_joining == 1,
-            logs: logs.collect(),
-        })
+        (*is_joining <= 1 && rest.is_empty())
+            .then(|| Self { is_joining: *is_joining == 1, logs: logs.collect() })
     }
 }
 
@@ -119,10 +117,7 @@ impl Hello {
     }
 
     pub(crate) fn claim_kind(&self) -> ClaimKind {
-        let is_joining = self
-            .details
-            .as_ref()
-            .is_some_and(|details| details.is_joining);
+        let is_joining = self.details.as_ref().is_some_and(|details| details.is_joining);
         match (self.joined, self.listed_at) {
             (false, _) if is_joining => ClaimKind::Joining,
             (false, _) => ClaimKind::None,
@@ -146,11 +141,7 @@ impl Hello {
             ClaimKind::Joined => JOINED_FLAG,
             ClaimKind::JoinedAtIndex => READMITTED_FLAGS,
         };
-        let details_flag = if self.details.is_some() {
-            DETAILS_FLAG
-        } else {
-            0
-        };
+        let details_flag = if self.details.is_some() { DETAILS_FLAG } else { 0 };
         out.put_u8(*self.versions.end() & !JOINED_FLAG | joined_flags | details_flag);
         out.put_u32_le(self.frame_bytes_max);
         bytes
@@ -166,11 +157,7 @@ impl Hello {
         let (disk, boot) = (input.get_u128_le(), input.get_u32_le());
         let (oldest_version, newest_version) = (input.get_u8(), input.get_u8());
         let is_readmitted = newest_version & READMITTED_FLAGS == READMITTED_FLAGS;
-        let mut flag_mask = if is_readmitted {
-            READMITTED_FLAGS
-        } else {
-            JOINED_FLAG
-        };
+        let mut flag_mask = if is_readmitted { READMITTED_FLAGS } else { JOINED_FLAG };
         // If even the oldest version is that high, the bit is not a flag. Reject the peer for its
         // version instead of waiting for a frame.
         let has_details = newest_version & DETAILS_FLAG != 0 && oldest_version < DETAILS_FLAG;
@@ -235,26 +222,17 @@ mod tests {
     fn every_claim_survives_the_wire() {
         let disk = hello().disk;
         let standings = [Index::ZERO, Index(9)].map(Standing::Added);
-        for standing in standings
-            .into_iter()
-            .chain([Standing::Initial, Standing::Joining])
-        {
+        for standing in standings.into_iter().chain([Standing::Initial, Standing::Joining]) {
             for logs in [vec![], vec![(1, Index(7)), (64, Index(u64::MAX))]] {
                 let mut claim = Claim::new(disk, standing);
                 claim.logs = logs;
                 let versions = 1..=DETAILS_SINCE;
-                let sent_hello = Hello {
-                    versions,
-                    ..hello()
-                }
-                .with_claim(&claim);
+                let sent_hello = Hello { versions, ..hello() }.with_claim(&claim);
                 let mut decoded_hello =
                     Hello::decode(&Bytes::copy_from_slice(&sent_hello.encode())).unwrap();
                 decoded_hello.listed_at = decoded_hello.listed_at.and(sent_hello.listed_at);
-                let frame = decoded_hello
-                    .details
-                    .and(sent_hello.details)
-                    .map(|details| details.encode());
+                let frame =
+                    decoded_hello.details.and(sent_hello.details).map(|details| details.encode());
                 decoded_hello.details = frame.map(|frame| ClaimDetails::decode(&frame).unwrap());
                 assert_eq!(
                     (decoded_hello.claim(), decoded_hello.versions),
@@ -273,20 +251,14 @@ mod tests {
         let bytes = hello().encode();
         let (versions, limit) = bytes[HELLO_BYTES - 6..].split_at(2);
         assert_eq!(limit, hello().frame_bytes_max.to_le_bytes());
-        assert_eq!(
-            newest_common_version(&(1..=1), &(versions[0]..=versions[1])),
-            Some(1)
-        );
+        assert_eq!(newest_common_version(&(1..=1), &(versions[0]..=versions[1])), Some(1));
     }
 
     #[test]
     fn truncated_or_padded_hello_is_rejected() {
         let mut bytes = hello().encode().to_vec();
         for length in 0..bytes.len() {
-            assert_eq!(
-                Hello::decode(&Bytes::copy_from_slice(&bytes[..length])),
-                None
-            );
+            assert_eq!(Hello::decode(&Bytes::copy_from_slice(&bytes[..length])), None);
         }
         bytes.push(0);
         assert_eq!(Hello::decode(&bytes.into()), None);

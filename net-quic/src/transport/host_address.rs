@@ -128,9 +128,8 @@ impl FromStr for HostAddress {
         if text.parse::<IpAddr>().is_ok() {
             return Err(AddressError::NoPort(text.into()));
         }
-        let (name, port) = text
-            .rsplit_once(':')
-            .ok_or_else(|| AddressError::NoPort(text.into()))?;
+        let (name, port) =
+            text.rsplit_once(':').ok_or_else(|| AddressError::NoPort(text.into()))?;
         if !is_host_name(name) {
             return Err(malformed_error());
         }

@@ -66,10 +66,7 @@ impl<M: Wire + Send + 'static> HostPeers<M> {
             let queue = &backlog.peer.queues[backlog.class_index];
             if backlog.is_stream_lost() {
                 let dropped_count = backlog.messages.len() as u64;
-                peers
-                    .shared()
-                    .stats
-                    .add(Counter::DroppedUnreachable, dropped_count);
+                peers.shared().stats.add(Counter::DroppedUnreachable, dropped_count);
                 return false;
             }
             // Space frees up in bursts, so without this, groups that flush more often would always
@@ -78,9 +75,8 @@ impl<M: Wire + Send + 'static> HostPeers<M> {
                 true => OVERDUE_EIGHTHS,
                 false => CONGESTED_EIGHTHS,
             };
-            while let Some(message) = backlog
-                .messages
-                .pop_front_if(|_| !queue.is_fuller_than(fill_limit_eighths))
+            while let Some(message) =
+                backlog.messages.pop_front_if(|_| !queue.is_fuller_than(fill_limit_eighths))
             {
                 peers.send(backlog.peer.node, message);
                 (backlog.waiting_since, fill_limit_eighths) = (Instant::now(), CONGESTED_EIGHTHS);
@@ -209,11 +205,7 @@ mod tests {
             let groups = groups.collect();
             nodes[0].set_members([(NODE_2, nodes[1].local_address().unwrap())].into());
             until("they are connected", || nodes[0].connected() == [NODE_2]).await;
-            Self {
-                nodes,
-                groups,
-                is_reading,
-            }
+            Self { nodes, groups, is_reading }
         }
 
         fn count(&self, counter: Counter) -> u64 {
@@ -228,10 +220,7 @@ mod tests {
         for (peers, _) in &mut link.groups {
             // The small messages in between must not overtake.
             (0..16).for_each(|number| {
-                peers.send(
-                    NODE_2,
-                    message(number, LARGE_MESSAGE_BYTES >> (number % 2 * 8)),
-                )
+                peers.send(NODE_2, message(number, LARGE_MESSAGE_BYTES >> (number % 2 * 8)))
             });
             peers.flush();
         }
@@ -250,19 +239,12 @@ mod tests {
         let mut link = Link::new().await;
         let sent_count = 2 * HELD_MESSAGES_MAX as u64;
         (0..sent_count).for_each(|number| {
-            link.groups[0]
-                .0
-                .send(NODE_2, message(number, 2 * SMALL_MESSAGE_BYTES))
+            link.groups[0].0.send(NODE_2, message(number, 2 * SMALL_MESSAGE_BYTES))
         });
         let queued_count = link.count(Counter::SentLog);
         let dropped_count = link.count(Counter::DroppedFull);
-        assert_eq!(
-            sent_count - queued_count - dropped_count,
-            HELD_MESSAGES_MAX as u64
-        );
-        link.groups[1]
-            .0
-            .send(NODE_2, message(0, SMALL_MESSAGE_BYTES / 2));
+        assert_eq!(sent_count - queued_count - dropped_count, HELD_MESSAGES_MAX as u64);
+        link.groups[1].0.send(NODE_2, message(0, SMALL_MESSAGE_BYTES / 2));
         assert_eq!(link.count(Counter::SentLog), queued_count + 1);
     }
 
@@ -270,16 +252,10 @@ mod tests {
     async fn an_overdue_group_may_send_into_a_congested_queue() {
         let mut link = Link::new().await;
         tokio::time::pause();
-        (0..20).for_each(|number| {
-            link.groups[0]
-                .0
-                .send(NODE_2, message(number, LARGE_MESSAGE_BYTES))
-        });
-        (0..2).for_each(|number| {
-            link.groups[1]
-                .0
-                .send(NODE_2, message(number, LARGE_MESSAGE_BYTES))
-        });
+        (0..20)
+            .for_each(|number| link.groups[0].0.send(NODE_2, message(number, LARGE_MESSAGE_BYTES)));
+        (0..2)
+            .for_each(|number| link.groups[1].0.send(NODE_2, message(number, LARGE_MESSAGE_BYTES)));
         let queued_count = link.count(Counter::SentLog);
         link.groups[1].0.drain_backlogs();
         assert_eq!(link.count(Counter::SentLog), queued_count);
@@ -292,21 +268,13 @@ mod tests {
     #[tokio::test]
     async fn queued_messages_are_lost_with_the_connection() {
         let mut link = Link::new().await;
-        (0..20).for_each(|number| {
-            link.groups[0]
-                .0
-                .send(NODE_2, message(number, LARGE_MESSAGE_BYTES))
-        });
+        (0..20)
+            .for_each(|number| link.groups[0].0.send(NODE_2, message(number, LARGE_MESSAGE_BYTES)));
         let queued_count = link.count(Counter::SentLog);
         let peer = link.groups[0].0.peers.peer(NODE_2).unwrap();
         peer.connection().unwrap().close(0_u32.into(), b"");
-        until("they have reconnected", || {
-            link.count(Counter::PeersConnected) > 1
-        })
-        .await;
-        link.groups[0]
-            .0
-            .send(NODE_2, message(20, LARGE_MESSAGE_BYTES));
+        until("they have reconnected", || link.count(Counter::PeersConnected) > 1).await;
+        link.groups[0].0.send(NODE_2, message(20, LARGE_MESSAGE_BYTES));
         link.groups[0].0.flush();
         assert_eq!(link.count(Counter::SentLog), queued_count + 1);
         assert_eq!(link.count(Counter::DroppedUnreachable), 20 - queued_count);

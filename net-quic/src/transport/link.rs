@@ -86,10 +86,8 @@ pub(crate) struct PacketDelivery {
 
 impl PacketDelivery {
     /// One copy, sent immediately.
-    pub(crate) const CLEAN: Self = Self {
-        copies: [Some(Duration::ZERO), None],
-        may_overtake: false,
-    };
+    pub(crate) const CLEAN: Self =
+        Self { copies: [Some(Duration::ZERO), None], may_overtake: false };
 }
 
 /// The links that a command applies to.
@@ -116,13 +114,8 @@ impl LinkControl {
             mtu: None,
             busy_until: SortedMap::new(),
         };
-        let inner = Inner {
-            is_active: AtomicBool::new(false),
-            rules: Mutex::new(rules),
-        };
-        Self {
-            inner: Arc::new(inner),
-        }
+        let inner = Inner { is_active: AtomicBool::new(false), rules: Mutex::new(rules) };
+        Self { inner: Arc::new(inner) }
     }
 
     /// Creates links to all nodes from a specification such as `delay=20ms,jitter=2ms,loss=0.1%`.
@@ -168,10 +161,7 @@ impl LinkControl {
         let result = rules.execute(&words);
         self.inner.is_active.store(rules.is_active(), Relaxed);
         drop(rules);
-        result.map_err(|reason| LinkError {
-            command: command.into(),
-            reason,
-        })
+        result.map_err(|reason| LinkError { command: command.into(), reason })
     }
 
     /// Sets the addresses of the nodes.
@@ -214,10 +204,8 @@ impl LinkControl {
             return Some(Duration::ZERO);
         };
         rules.busy_until.retain(|_, until| *until > now);
-        let backlog_delay = rules
-            .busy_until
-            .get(&address)
-            .map_or(Duration::ZERO, |until| *until - now);
+        let backlog_delay =
+            rules.busy_until.get(&address).map_or(Duration::ZERO, |until| *until - now);
         if backlog_delay > QUEUE_DELAY_MIN.max(2 * quality.delay) {
             return None;
         }
@@ -237,10 +225,7 @@ impl LinkControl {
     }
 
     fn rules(&self) -> MutexGuard<'_, Rules> {
-        self.inner
-            .rules
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.inner.rules.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -254,27 +239,18 @@ impl Rules {
             || !self.cut_incoming_nodes.is_empty()
             || self.client_quality != perfect_quality
             || self.default_quality != perfect_quality
-            || self
-                .quality_by_node
-                .values()
-                .any(|quality| *quality != perfect_quality)
+            || self.quality_by_node.values().any(|quality| *quality != perfect_quality)
     }
 
     /// The quality of the link to a node, or to a client if `node` is `None`.
     fn quality(&self, node: Option<&NodeId>) -> LinkQuality {
         node.map_or(self.client_quality, |node| {
-            *self
-                .quality_by_node
-                .get(node)
-                .unwrap_or(&self.default_quality)
+            *self.quality_by_node.get(node).unwrap_or(&self.default_quality)
         })
     }
 
     fn draw_delivery(&mut self, address: SocketAddr) -> PacketDelivery {
-        const LOST: PacketDelivery = PacketDelivery {
-            copies: [None, None],
-            may_overtake: false,
-        };
+        const LOST: PacketDelivery = PacketDelivery { copies: [None, None], may_overtake: false };
         let quality = match self.nodes_by_address.get(&canonical(address)) {
             Some(node) if self.is_mute || self.cut_outgoing_nodes.contains(node) => return LOST,
             node => self.quality(node),
@@ -284,13 +260,8 @@ impl Rules {
         }
         // Always draw the same number of values, so that changing one rate does not affect the
         // other decisions.
-        let [
-            loss_draw,
-            duplication_draw,
-            reorder_draw,
-            jitter_draw,
-            duplicate_jitter_draw,
-        ]: [f64; 5] = self.rng.random();
+        let [loss_draw, duplication_draw, reorder_draw, jitter_draw, duplicate_jitter_draw]: [f64;
+            5] = self.rng.random();
         if loss_draw < quality.loss {
             return LOST;
         }
@@ -387,11 +358,9 @@ impl Rules {
         };
         match selector {
             LinkSelector::Clients => change(&mut self.client_quality),
-            LinkSelector::Node(node) => change(
-                self.quality_by_node
-                    .entry(*node)
-                    .or_insert(self.default_quality),
-            ),
+            LinkSelector::Node(node) => {
+                change(self.quality_by_node.entry(*node).or_insert(self.default_quality))
+            }
             LinkSelector::All => {
                 change(&mut self.default_quality);
                 self.quality_by_node.values_mut().for_each(change);
@@ -420,10 +389,7 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
 
 fn parse_mtu(text: &str) -> Result<usize, String> {
     // QUIC needs the minimum MTU of IPv6.
-    let mtu = text
-        .parse()
-        .ok()
-        .filter(|mtu| (1280..=65_536).contains(mtu));
+    let mtu = text.parse().ok().filter(|mtu| (1280..=65_536).contains(mtu));
     mtu.ok_or_else(|| format!("`{text}` is not an MTU from 1280 to 65536"))
 }
 
@@ -431,10 +397,7 @@ fn parse_mtu(text: &str) -> Result<usize, String> {
 fn parse_bandwidth(text: &str) -> Result<f64, String> {
     let parse = || {
         let units = ["bit", "bit/s", "bps"];
-        let number = units
-            .iter()
-            .find_map(|unit| text.strip_suffix(unit))?
-            .to_lowercase();
+        let number = units.iter().find_map(|unit| text.strip_suffix(unit))?.to_lowercase();
         let mut prefixes = [('k', 1e3), ('m', 1e6), ('g', 1e9)].into_iter();
         let scaled =
             prefixes.find_map(|(prefix, scale)| Some((number.strip_suffix(prefix)?, scale)));
@@ -449,20 +412,9 @@ fn parse_bandwidth(text: &str) -> Result<f64, String> {
 
 fn parse_fraction(text: &str) -> Result<f64, String> {
     let invalid_error = || format!("`{text}` is not a percentage from 0% to 100%");
-    let number: f64 = text
-        .trim_end_matches('%')
-        .parse()
-        .map_err(|_| invalid_error())?;
-    let fraction = if text.ends_with('%') {
-        number / 100.0
-    } else {
-        number
-    };
-    if (0.0..=1.0).contains(&fraction) {
-        Ok(fraction)
-    } else {
-        Err(invalid_error())
-    }
+    let number: f64 = text.trim_end_matches('%').parse().map_err(|_| invalid_error())?;
+    let fraction = if text.ends_with('%') { number / 100.0 } else { number };
+    if (0.0..=1.0).contains(&fraction) { Ok(fraction) } else { Err(invalid_error()) }
 }
 
 #[cfg(test)]
@@ -472,10 +424,7 @@ mod tests {
     fn links_and_addresses() -> (LinkControl, SocketAddr, SocketAddr) {
         let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
         let link = LinkControl::new(7);
-        link.set_members(SortedMap::from([
-            (NodeId(2), address(2)),
-            (NodeId(3), address(3)),
-        ]));
+        link.set_members(SortedMap::from([(NodeId(2), address(2)), (NodeId(3), address(3))]));
         (link, address(2), address(9))
     }
 
@@ -578,14 +527,10 @@ mod tests {
         let (link, node_address, client_address) = links_and_addresses();
         link.command("bandwidth 12Mbit").unwrap();
         let (now, ms) = (Instant::now(), Duration::from_millis);
-        let delays: Vec<_> = (0..100)
-            .filter_map(|_| link.enqueue(node_address, 1472, now))
-            .collect();
+        let delays: Vec<_> =
+            (0..100).filter_map(|_| link.enqueue(node_address, 1472, now)).collect();
         assert_eq!(delays, (1..=51).map(ms).collect::<Vec<_>>());
-        assert_eq!(
-            link.enqueue(client_address, 1472, now),
-            Some(Duration::ZERO)
-        );
+        assert_eq!(link.enqueue(client_address, 1472, now), Some(Duration::ZERO));
         assert_eq!(link.enqueue(node_address, 1472, now + ms(41)), Some(ms(11)));
         assert_eq!(link.enqueue(node_address, 1472, now + ms(900)), Some(ms(1)));
     }

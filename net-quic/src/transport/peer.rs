@@ -112,17 +112,9 @@ impl PeerState {
         let rosters = policy.admissions.rosters();
         let rosters = rosters.as_deref();
         let check_admission = |claim, previous_claim| {
-            admit(
-                rosters,
-                node,
-                claim,
-                PeerHistory::new(policy.bootstrap_disk, previous_claim),
-            )
+            admit(rosters, node, claim, PeerHistory::new(policy.bootstrap_disk, previous_claim))
         };
-        let other_disk_claim = self
-            .claim
-            .as_ref()
-            .filter(|earlier| earlier.disk != claim.disk);
+        let other_disk_claim = self.claim.as_ref().filter(|earlier| earlier.disk != claim.disk);
         // If two machines are both admitted, the connected one stays. Otherwise they would displace
         // each other forever.
         let displaces_previous = match policy.accepted_disks {
@@ -137,18 +129,14 @@ impl PeerState {
                 self.disk_rank(claim.disk) > self.disk_rank(other_disk_claim.disk)
             }),
         };
-        (displaces_previous || is_disconnected)
-            .then_some(())
-            .ok_or(Rejection::OtherDisk)
+        (displaces_previous || is_disconnected).then_some(()).ok_or(Rejection::OtherDisk)
     }
 
     /// Forgets the last claim and its boot number, which restarts at one on another disk. Returns
     /// the current connection.
     fn forget_claim(&mut self) -> Option<Connection> {
         (self.claim, self.boot) = (None, Boot(0));
-        self.current
-            .as_ref()
-            .map(|current| current.connection.clone())
+        self.current.as_ref().map(|current| current.connection.clone())
     }
 
     /// Ranks a disk of this node: first by whether a group lists it, then by whether it is the
@@ -302,9 +290,7 @@ impl Peer {
 
     /// Whether the peer's first disk is known and differs from `disk`.
     pub(crate) fn has_other_first_disk(&self, disk: DiskId) -> bool {
-        self.state()
-            .first_disk
-            .is_some_and(|first_disk| first_disk != disk)
+        self.state().first_disk.is_some_and(|first_disk| first_disk != disk)
     }
 
     /// The disk with which the peer was last connected.
@@ -359,10 +345,7 @@ impl Peer {
             // predecessor, so it is not reported as an old copy.
             return Err(match is_disconnected {
                 false => ConnectionRejected::StaleBoot,
-                true => ConnectionRejected::OldCopy {
-                    boot: hello.boot,
-                    newest: state.boot,
-                },
+                true => ConnectionRejected::OldCopy { boot: hello.boot, newest: state.boot },
             });
         }
         if let Some(current) = &state.current {
@@ -376,9 +359,8 @@ impl Peer {
                 return Err(ConnectionRejected::Duplicate);
             }
         }
-        let was_another_incarnation = state
-            .disk()
-            .is_some_and(|disk| disk != hello.disk || state.boot != hello.boot);
+        let was_another_incarnation =
+            state.disk().is_some_and(|disk| disk != hello.disk || state.boot != hello.boot);
         (state.claim, state.boot) = (Some(claim), hello.boot);
         if policy.accepted_disks == AcceptedDisks::OfGroups {
             state.first_disk.get_or_insert(hello.disk);
@@ -395,22 +377,17 @@ impl Peer {
         let previous_connection = state.current.replace(new_current);
         let previous_connection =
             previous_connection.map(|old| (old.connection, is_same_disk && old.boot == hello.boot));
-        let is_same_incarnation = previous_connection
-            .as_ref()
-            .map(|(_, is_same_incarnation)| *is_same_incarnation);
+        let is_same_incarnation =
+            previous_connection.as_ref().map(|(_, is_same_incarnation)| *is_same_incarnation);
         let has_restarted = is_same_incarnation
-            .map_or(was_another_incarnation, |is_same_incarnation| {
-                !is_same_incarnation
-            });
+            .map_or(was_another_incarnation, |is_same_incarnation| !is_same_incarnation);
         let (mut epochs, mut unfinished_frames) = ([0; 3], Vec::new());
         for ((queue, stream), epoch) in self.queues.iter().zip(streams).zip(&mut epochs) {
             let (new_epoch, unfinished_batch) = queue.replace(stream);
             *epoch = new_epoch;
             unfinished_frames.extend(unfinished_batch);
         }
-        self.announced_positions
-            .iter()
-            .for_each(|position| position.store(0, Relaxed));
+        self.announced_positions.iter().for_each(|position| position.store(0, Relaxed));
         drop(state);
         self.changed.notify_waiters();
         Ok(AdoptedConnection {
@@ -430,10 +407,7 @@ impl Peer {
             queue.detach(epoch);
         }
         let connection_id = connection.stable_id();
-        let current_id = state
-            .current
-            .as_ref()
-            .map(|current| current.connection.stable_id());
+        let current_id = state.current.as_ref().map(|current| current.connection.stable_id());
         if current_id != Some(connection_id) {
             return false;
         }
@@ -458,10 +432,7 @@ impl Peer {
 
     /// The current connection.
     pub(crate) fn connection(&self) -> Option<Connection> {
-        self.state()
-            .current
-            .as_ref()
-            .map(|current| current.connection.clone())
+        self.state().current.as_ref().map(|current| current.connection.clone())
     }
 }
 

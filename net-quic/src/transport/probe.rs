@@ -58,9 +58,7 @@ fn verdict_from_close(close_error: &ConnectionError) -> Verdict {
         ConnectionError::ConnectionClosed(close) => {
             let alert = u64::from(close.error_code).checked_sub(CRYPTO_ERROR_BASE);
             let alert = alert.and_then(|alert| u8::try_from(alert).ok());
-            alert.map_or(Verdict::Unknown, |alert| {
-                Verdict::Rejected(explain_alert(alert.into()))
-            })
+            alert.map_or(Verdict::Unknown, |alert| Verdict::Rejected(explain_alert(alert.into())))
         }
         _ => Verdict::Unknown,
     }

@@ -149,17 +149,10 @@ mod tests {
             })
         };
         let [one_second, ten_seconds] = [1, 10].map(Duration::from_secs);
-        assert_eq!(
-            keep_alive_interval(&Limits::default()),
-            Limits::default().keep_alive
-        );
+        assert_eq!(keep_alive_interval(&Limits::default()), Limits::default().keep_alive);
         assert_eq!(effective_interval(one_second, ten_seconds), one_second / 3);
         assert_eq!(effective_interval(ten_seconds, one_second), one_second);
-        assert_eq!(
-            effective_interval(Duration::ZERO, one_second),
-            one_second,
-            "it is never lost"
-        );
+        assert_eq!(effective_interval(Duration::ZERO, one_second), one_second, "it is never lost");
     }
 
     /// A client that is not notified waits for the idle timeout.

@@ -74,18 +74,13 @@ impl CacheEntry {
 
 impl fmt::Debug for HostNameCache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list()
-            .entries(self.entries_by_host().keys())
-            .finish()
+        f.debug_list().entries(self.entries_by_host().keys()).finish()
     }
 }
 
 impl Default for HostNameCache {
     fn default() -> Self {
-        Self {
-            resolver: RwLock::new(Arc::new(SystemResolver)),
-            entries_by_host: Mutex::default(),
-        }
+        Self { resolver: RwLock::new(Arc::new(SystemResolver)), entries_by_host: Mutex::default() }
     }
 }
 
@@ -96,9 +91,7 @@ impl HostNameCache {
     }
 
     fn entries_by_host(&self) -> MutexGuard<'_, SortedMap<HostAddress, CacheEntry>> {
-        self.entries_by_host
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.entries_by_host.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The cached socket addresses of `hosts`, in order and without duplicates.
@@ -175,9 +168,7 @@ impl HostNameCache {
                 (None, Some(reason)) => reason,
                 (None, None) => "the resolver has panicked",
             };
-            Some(format!(
-                "the host name {host_name} cannot be resolved: {reason}"
-            ))
+            Some(format!("the host name {host_name} cannot be resolved: {reason}"))
         });
         let reason = reasons.collect::<Vec<_>>().join("; ");
         (are_lookups_done, reason)
@@ -246,30 +237,17 @@ mod tests {
     async fn a_name_is_resolved_again_and_keeps_its_addresses_when_that_fails() {
         let (cache, resolver) = (Arc::<HostNameCache>::default(), FixedResolver::default());
         cache.set_resolver(Arc::new(resolver.clone()));
-        let hosts = [
-            "a:7".parse().unwrap(),
-            loopback_address(9).try_into().unwrap(),
-        ];
+        let hosts = ["a:7".parse().unwrap(), loopback_address(9).try_into().unwrap()];
         assert_eq!(cache.resolve(&hosts).await, [loopback_address(9)]);
         *resolver.0.lock().unwrap() = Some(vec![loopback_address(1), loopback_address(2)]);
         assert_eq!(
             cache.resolve(&hosts).await,
-            [
-                loopback_address(1),
-                loopback_address(2),
-                loopback_address(9)
-            ]
+            [loopback_address(1), loopback_address(2), loopback_address(9)]
         );
         *resolver.0.lock().unwrap() = Some(vec![loopback_address(3)]);
-        assert_eq!(
-            cache.resolve(&hosts).await,
-            [loopback_address(3), loopback_address(9)]
-        );
+        assert_eq!(cache.resolve(&hosts).await, [loopback_address(3), loopback_address(9)]);
         *resolver.0.lock().unwrap() = None;
-        assert_eq!(
-            cache.resolve(&hosts).await,
-            [loopback_address(3), loopback_address(9)]
-        );
+        assert_eq!(cache.resolve(&hosts).await, [loopback_address(3), loopback_address(9)]);
     }
 
     /// Panics on the first lookup.
@@ -291,10 +269,7 @@ mod tests {
         let hosts = ["a:7".parse().unwrap()];
         let last_error = cache.resolve_for_client(&hosts).await.unwrap_err();
         assert!(last_error.contains("panicked"), "{last_error}");
-        assert_eq!(
-            cache.resolve_for_client(&hosts).await,
-            Ok(vec![loopback_address(1)])
-        );
+        assert_eq!(cache.resolve_for_client(&hosts).await, Ok(vec![loopback_address(1)]));
     }
 
     #[tokio::test]

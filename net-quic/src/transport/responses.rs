@@ -28,10 +28,7 @@ pub(crate) struct ResponseWriter {
 
 impl ResponseWriter {
     pub(crate) fn new(stream: SendStream, frame_bytes_max: u32, supports_parts: bool) -> Self {
-        Self {
-            stream,
-            queue: ResponseQueue::new(frame_bytes_max as usize, supports_parts),
-        }
+        Self { stream, queue: ResponseQueue::new(frame_bytes_max as usize, supports_parts) }
     }
 
     pub(crate) fn add(&mut self, response: &ClientResponse) {
@@ -51,10 +48,7 @@ impl ResponseWriter {
     pub(crate) async fn write(&mut self) -> Result<(), quinn::WriteError> {
         let queue = &mut self.queue;
         queue.refill();
-        queue.written_bytes += self
-            .stream
-            .write(&queue.buffer[queue.written_bytes..])
-            .await?;
+        queue.written_bytes += self.stream.write(&queue.buffer[queue.written_bytes..]).await?;
         Ok(())
     }
 
@@ -157,12 +151,7 @@ impl ResponseQueue {
         }
         let frame_start = self.buffer.len();
         self.buffer.extend_from_slice(&[0; PREFIX_BYTES]);
-        ClientResponse::Part {
-            id,
-            left: remaining_bytes,
-            bytes: part,
-        }
-        .encode(&mut self.buffer);
+        ClientResponse::Part { id, left: remaining_bytes, bytes: part }.encode(&mut self.buffer);
         let length = (self.buffer.len() - frame_start - PREFIX_BYTES) as u32;
         self.buffer[frame_start..frame_start + PREFIX_BYTES].copy_from_slice(&length.to_le_bytes());
     }
@@ -208,10 +197,7 @@ mod tests {
     const FRAME_BYTES: usize = 8 << 20;
 
     fn done_response(id: u64, byte_count: usize) -> ClientResponse {
-        ClientResponse::Done {
-            id,
-            result: vec![id as u8; byte_count].into(),
-        }
+        ClientResponse::Done { id, result: vec![id as u8; byte_count].into() }
     }
 
     /// Drains the queue and returns the responses that a client would receive, in order.
@@ -304,19 +290,12 @@ mod tests {
             queue.refill();
             assert!(queue.buffer.len() < 2 * PENDING_BYTES_MAX);
         }
-        assert_eq!(
-            drain_responses(&mut queue, FRAME_BYTES),
-            [done_response(999, 10_000)]
-        );
+        assert_eq!(drain_responses(&mut queue, FRAME_BYTES), [done_response(999, 10_000)]);
     }
 
     #[test]
     fn a_part_whose_total_length_overflows_is_rejected() {
-        assert!(
-            ResponseAssembler::default()
-                .add(1, u64::MAX, b"part")
-                .is_err()
-        );
+        assert!(ResponseAssembler::default().add(1, u64::MAX, b"part").is_err());
     }
 
     #[test]

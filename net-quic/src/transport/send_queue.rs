@@ -97,9 +97,8 @@ impl PendingFrames {
             self.start_offset += self.frame_sizes.pop_front().unwrap_or(0);
             // A payload follows its frame's prefix, so one at `start_offset` ends the dropped frame.
             let start_offset = self.start_offset;
-            while let Some((_, payload)) = self
-                .payloads
-                .pop_front_if(|(offset, _)| *offset <= start_offset)
+            while let Some((_, payload)) =
+                self.payloads.pop_front_if(|(offset, _)| *offset <= start_offset)
             {
                 self.payload_bytes -= payload.len();
             }
@@ -109,9 +108,7 @@ impl PendingFrames {
         if self.start_offset > bytes_max {
             let start_offset = std::mem::take(&mut self.start_offset);
             self.buffer.drain(..start_offset);
-            self.payloads
-                .iter_mut()
-                .for_each(|(offset, _)| *offset -= start_offset);
+            self.payloads.iter_mut().for_each(|(offset, _)| *offset -= start_offset);
         }
         dropped_count
     }
@@ -163,10 +160,7 @@ pub(crate) struct UnfinishedBatch {
 impl UnfinishedBatch {
     /// Writes the remainder, unless the connection closes first.
     pub(crate) async fn write(self) {
-        let Self {
-            mut stream,
-            mut unwritten_chunks,
-        } = self;
+        let Self { mut stream, mut unwritten_chunks } = self;
         let _ = stream.write_all_chunks(&mut unwritten_chunks).await;
     }
 }
@@ -209,10 +203,8 @@ impl SendQueue {
         let mut state = self.lock();
         let unwritten_chunks = std::mem::take(&mut state.current_batch);
         let previous_stream = state.stream.replace(stream);
-        let unfinished_batch = previous_stream.map(|stream| UnfinishedBatch {
-            stream,
-            unwritten_chunks,
-        });
+        let unfinished_batch =
+            previous_stream.map(|stream| UnfinishedBatch { stream, unwritten_chunks });
         state.clear();
         state.epoch += 1;
         let epoch = state.epoch;
@@ -254,10 +246,7 @@ impl SendQueue {
         match state.pending_frames.push(max_bytes, encode) {
             Ok(bytes) => {
                 let dropped_count = state.pending_frames.trim(queue_bytes_max);
-                PushResult::Queued {
-                    bytes,
-                    dropped: dropped_count,
-                }
+                PushResult::Queued { bytes, dropped: dropped_count }
             }
             Err(length) => PushResult::Oversize(length),
         }
@@ -400,21 +389,14 @@ mod tests {
 
     #[test]
     fn a_full_queue_drops_whole_frames_together_with_their_shared_payloads() {
-        let frame_sizes = [
-            20_000, 9, 30_000, 30_000, 15_000, 15_000, 15_000, 15_000, 20_000,
-        ];
-        let values = (0..)
-            .zip(frame_sizes)
-            .map(|(fill, size)| Bytes::from(vec![fill; size]));
+        let frame_sizes = [20_000, 9, 30_000, 30_000, 15_000, 15_000, 15_000, 15_000, 20_000];
+        let values = (0..).zip(frame_sizes).map(|(fill, size)| Bytes::from(vec![fill; size]));
         let values: Vec<_> = values.collect();
         for frame_count in 1..=values.len() {
             let (mut pending_frames, mut dropped_count) = (PendingFrames::default(), 0);
             for value in &values[..frame_count] {
                 let encode = |out: &mut _, splices: &mut _| value.put_spliced(out, splices);
-                assert!(
-                    pending_frames.push(value.len(), encode).is_err(),
-                    "it has a length"
-                );
+                assert!(pending_frames.push(value.len(), encode).is_err(), "it has a length");
                 pending_frames.push(usize::MAX, encode).unwrap();
                 dropped_count += pending_frames.trim(40_000);
             }

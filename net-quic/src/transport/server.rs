@@ -112,33 +112,18 @@ pub(crate) struct Service<G> {
 
 impl<G> Service<G> {
     pub(crate) const fn new(gateway: G, status_fn: StatusFn) -> Self {
-        Self {
-            gateway,
-            status_fn,
-            is_host: false,
-            watch: None,
-        }
+        Self { gateway, status_fn, is_host: false, watch: None }
     }
 
     /// The service of one group on a multi-group node. `watch` observes its replica.
     pub(crate) const fn of_group(gateway: G, status_fn: StatusFn, watch: Watch) -> Self {
-        Self {
-            gateway,
-            status_fn,
-            is_host: false,
-            watch: Some(watch),
-        }
+        Self { gateway, status_fn, is_host: false, watch: Some(watch) }
     }
 }
 
 impl Service<NoReplicaGateway> {
     pub(crate) const fn for_host(status_fn: StatusFn) -> Self {
-        Self {
-            gateway: NoReplicaGateway,
-            status_fn,
-            is_host: true,
-            watch: None,
-        }
+        Self { gateway: NoReplicaGateway, status_fn, is_host: true, watch: None }
     }
 }
 
@@ -163,10 +148,8 @@ impl<G: Gateway> Serve for Service<G> {
         established: EstablishedConnection,
     ) -> BoxedFuture<'static, Option<CloseReason>> {
         Box::pin(async move {
-            let remaining_validity = established
-                .name
-                .not_after
-                .duration_since(platform::wall_clock());
+            let remaining_validity =
+                established.name.not_after.duration_since(platform::wall_clock());
             let remaining_validity = remaining_validity.unwrap_or_default();
             let max_age = shared.limits.connection_age.saturating_mul(2);
             tokio::select! {
@@ -279,10 +262,8 @@ async fn serve<G: Gateway>(
                 Dispatch::Pending(id, _)
                     if !open_calls.may_begin(group, free_slots) && shared.has_multiple_groups() =>
                 {
-                    response_writer.add(&ClientResponse::from_answer(
-                        id,
-                        Answer::Refused(Refusal::Busy),
-                    ));
+                    response_writer
+                        .add(&ClientResponse::from_answer(id, Answer::Refused(Refusal::Busy)));
                 }
                 Dispatch::Pending(id, pending_request) => {
                     open_calls.begin(group);
@@ -361,10 +342,7 @@ async fn next_leader(
     let is_new_leader = |leadership: &_| {
         known_leader(*leadership).is_some_and(|leadership| Some(leadership) != previous_leader)
     };
-    let new_leadership = leader_rx
-        .wait_for(is_new_leader)
-        .await
-        .map(|leadership| *leadership);
+    let new_leadership = leader_rx.wait_for(is_new_leader).await.map(|leadership| *leadership);
     (group, new_leadership.ok().and_then(known_leader), leader_rx)
 }
 
@@ -425,12 +403,7 @@ fn dispatch_request<G: Gateway>(
                 why: "only a certificate of an operator may request checksums".into(),
             })
         }
-        ClientRequest::Call {
-            id,
-            client,
-            sequence,
-            body,
-        } => {
+        ClientRequest::Call { id, client, sequence, body } => {
             shared.stats.add(Counter::Calls, 1);
             Dispatch::Pending(id, Pending::Call(client, sequence, body))
         }
@@ -442,10 +415,9 @@ fn dispatch_request<G: Gateway>(
             let text = (service.status_fn)();
             Dispatch::Completed(ClientResponse::Text { id, text })
         }
-        ClientRequest::Manage {
-            id,
-            what: operation,
-        } if role == Role::Operator => Dispatch::Pending(id, Pending::Manage(operation)),
+        ClientRequest::Manage { id, what: operation } if role == Role::Operator => {
+            Dispatch::Pending(id, Pending::Manage(operation))
+        }
         ClientRequest::Manage { id, .. } => Dispatch::Completed(ClientResponse::Denied {
             id,
             why: "only an operator certificate may change members".into(),
@@ -459,12 +431,9 @@ fn dispatch_request<G: Gateway>(
             })
         }
         ClientRequest::KeepBackup { id, from } => Dispatch::Pending(id, Pending::KeepBackup(from)),
-        ClientRequest::ReadBackup {
-            id,
-            snapshot,
-            offset,
-            bytes,
-        } => Dispatch::Pending(id, Pending::ReadBackup(snapshot, offset, bytes)),
+        ClientRequest::ReadBackup { id, snapshot, offset, bytes } => {
+            Dispatch::Pending(id, Pending::ReadBackup(snapshot, offset, bytes))
+        }
         ClientRequest::Link { id, command } => {
             Dispatch::Completed(handle_link_command(shared, role, id, &command))
         }
@@ -483,10 +452,7 @@ fn reject_without_replica(group: GroupId, request: ClientRequest) -> Dispatch {
         | ClientRequest::Link { id, .. }
         | ClientRequest::KeepBackup { id, .. }
         | ClientRequest::ReadBackup { id, .. } => ClientResponse::Denied { id, why: reason() },
-        ClientRequest::Of { .. } => ClientResponse::Denied {
-            id: 0,
-            why: reason(),
-        },
+        ClientRequest::Of { .. } => ClientResponse::Denied { id: 0, why: reason() },
     })
 }
 
@@ -565,10 +531,7 @@ fn handle_link_command(shared: &Shared, role: Role, id: u64, command: &str) -> C
         return denied("this node was started without emulated links".into());
     };
     match link.command(command) {
-        Ok(()) => ClientResponse::Text {
-            id,
-            text: String::new(),
-        },
+        Ok(()) => ClientResponse::Text { id, text: String::new() },
         Err(error) => denied(error.to_string()),
     }
 }

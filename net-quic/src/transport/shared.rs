@@ -99,9 +99,7 @@ pub(crate) struct Shared {
 
 impl fmt::Debug for Shared {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shared")
-            .field("hello", &self.hello)
-            .finish_non_exhaustive()
+        f.debug_struct("Shared").field("hello", &self.hello).finish_non_exhaustive()
     }
 }
 
@@ -136,19 +134,13 @@ impl Shared {
     }
 
     pub(crate) fn transfers(&self, group: GroupId) -> Option<Arc<SnapshotTransfers>> {
-        let transfers_by_group = self
-            .transfers_by_group
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let transfers_by_group =
+            self.transfers_by_group.read().unwrap_or_else(PoisonError::into_inner);
         transfers_by_group.get(&group).cloned()
     }
 
     pub(crate) fn abort_tasks(&self) {
-        let tasks = self
-            .tasks
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner).take();
         // Abort the tasks outside the lock, because their destructors may take it.
         drop(tasks);
     }
@@ -156,17 +148,12 @@ impl Shared {
     /// Updates the address book and everything that depends on it: connections, emulated links and
     /// the clients' view.
     pub(crate) fn update_address_book(self: &Arc<Self>, update: impl FnOnce(&mut AddressBook)) {
-        let mut book = self
-            .address_book
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut book = self.address_book.lock().unwrap_or_else(PoisonError::into_inner);
         update(&mut book);
         let locations = book.locations(self.hello.node);
         self.update_link_members(&locations);
-        let (index, members) = (
-            book.membership_index(),
-            book.addresses_for_clients(self.hello.node),
-        );
+        let (index, members) =
+            (book.membership_index(), book.addresses_for_clients(self.hello.node));
         self.view.send_if_modified(|view| {
             let view = view.get_or_insert_default();
             let has_changed = (view.index, &view.members) != (index, &members);
@@ -176,8 +163,7 @@ impl Shared {
         // Still under the lock, so that the newest addresses take effect last.
         for (node, location) in &locations {
             if *node != self.hello.node {
-                self.get_or_create_peer(*node)
-                    .set_location(location.clone());
+                self.get_or_create_peer(*node).set_location(location.clone());
             }
         }
         for peer in self.peer_table.all() {
@@ -204,10 +190,8 @@ impl Shared {
     fn update_link_members(&self, locations: &SortedMap<NodeId, PeerLocation>) {
         let Some(link) = &self.link else { return };
         let node_addresses = locations.iter().flat_map(|(node, location)| {
-            let cached_addresses = self
-                .host_names
-                .cached_addresses(&location.addresses)
-                .into_iter();
+            let cached_addresses =
+                self.host_names.cached_addresses(&location.addresses).into_iter();
             cached_addresses.map(|address| (*node, address))
         });
         link.set_members(node_addresses);
@@ -249,9 +233,7 @@ impl Shared {
 
     pub(crate) fn certificate_expires_in(&self) -> Duration {
         let expiry = self.not_after.borrow();
-        expiry
-            .duration_since(platform::wall_clock())
-            .unwrap_or_default()
+        expiry.duration_since(platform::wall_clock()).unwrap_or_default()
     }
 
     /// Completes when a certificate in the chain of `connection` is revoked.
@@ -273,34 +255,23 @@ impl Shared {
     pub(crate) fn check_revoked(&self, connection: &quinn::Connection) -> Result<(), CloseReason> {
         let chain = handshake::peer_chain(connection);
         if self.revoked.borrow().contains_any(&chain) {
-            return Err(CloseReason::new(
-                Counter::CertificateRevoked,
-                REVOKED_REASON,
-            ));
+            return Err(CloseReason::new(Counter::CertificateRevoked, REVOKED_REASON));
         }
         Ok(())
     }
 
     pub(crate) fn dialer_config(&self) -> quinn::ClientConfig {
-        self.dialer_config
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.dialer_config.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub(crate) fn group_handler(&self, group: GroupId) -> Option<Arc<dyn Deliver>> {
-        let handlers_by_group = self
-            .handlers_by_group
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let handlers_by_group =
+            self.handlers_by_group.read().unwrap_or_else(PoisonError::into_inner);
         handlers_by_group.get(&group).cloned()
     }
 
     pub(crate) fn service(&self) -> Option<Arc<dyn Serve>> {
-        self.service
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.service.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub(crate) fn service_of(&self, group: GroupId) -> Option<Arc<dyn Serve>> {
@@ -332,14 +303,10 @@ impl Shared {
 
     /// Notifies every group but `excluded_group` that a node is lost.
     pub(crate) fn report_unreachable_except(&self, node: NodeId, excluded_group: Option<GroupId>) {
-        let handlers_by_group = self
-            .handlers_by_group
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
-        for (_, handler) in handlers_by_group
-            .iter()
-            .filter(|(group, _)| Some(**group) != excluded_group)
+        let handlers_by_group =
+            self.handlers_by_group.read().unwrap_or_else(PoisonError::into_inner).clone();
+        for (_, handler) in
+            handlers_by_group.iter().filter(|(group, _)| Some(**group) != excluded_group)
         {
             handler.unreachable(node);
         }
@@ -355,9 +322,6 @@ impl Shared {
 
     /// A random number in 0..1, for jitter.
     pub(crate) fn jitter(&self) -> f64 {
-        self.jitter_rng
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .random()
+        self.jitter_rng.lock().unwrap_or_else(PoisonError::into_inner).random()
     }
 }

@@ -145,9 +145,7 @@ impl ReceivePermit<'_> {
     pub(crate) async fn wait_until_revoked(&self) {
         let mut offers = self.offers.subscribe();
         // The sender is borrowed, so the channel cannot close.
-        let _ = offers
-            .wait_for(|state| state.generation != self.generation)
-            .await;
+        let _ = offers.wait_for(|state| state.generation != self.generation).await;
     }
 }
 
@@ -210,11 +208,7 @@ impl SnapshotTransfers {
     /// Blocks until writes in progress have finished. Call after
     /// [`stop_writing`](Self::stop_writing).
     pub(crate) fn wait_until_written(&self) {
-        drop(
-            self.writers_lock
-                .write()
-                .unwrap_or_else(PoisonError::into_inner),
-        );
+        drop(self.writers_lock.write().unwrap_or_else(PoisonError::into_inner));
     }
 
     /// Stops writing, and waits up to `STOP_TIMEOUT` for writes in progress. A state machine that
@@ -235,10 +229,7 @@ impl SnapshotTransfers {
 
     /// Runs a blocking write to the group's directory. Returns `None` if the replica has stopped.
     pub(crate) fn write<T>(&self, write_files: impl FnOnce(&SnapshotStore) -> T) -> Option<T> {
-        let _writer_guard = self
-            .writers_lock
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let _writer_guard = self.writers_lock.read().unwrap_or_else(PoisonError::into_inner);
         let has_stopped = self.has_stopped.load(Relaxed);
         (!has_stopped).then(|| write_files(&self.store))
     }
@@ -294,10 +285,7 @@ impl SnapshotTransfers {
             true
         });
         match result {
-            Ok(generation) => Ok(ReceivePermit {
-                generation,
-                offers: &self.offers,
-            }),
+            Ok(generation) => Ok(ReceivePermit { generation, offers: &self.offers }),
             Err(error) => Err(BulkError::Refused(error.into())),
         }
     }
@@ -310,8 +298,7 @@ impl SnapshotTransfers {
             }
         }
         drop(state);
-        self.reports
-            .tell(SnapshotReport::Progress { peer, id, bytes });
+        self.reports.tell(SnapshotReport::Progress { peer, id, bytes });
     }
 
     /// How many bytes of the snapshot `peer` is known to have.
@@ -325,15 +312,9 @@ impl SnapshotTransfers {
 
     pub(crate) fn record_receive_progress(&self, peer: NodeId, manifest: &Manifest, bytes: u64) {
         let (id, size) = (manifest.id, manifest.size);
-        self.state().status.receiving = Some(Transfer {
-            peer,
-            id,
-            index: manifest.index,
-            bytes,
-            size,
-        });
-        self.reports
-            .tell(SnapshotReport::Progress { peer, id, bytes });
+        self.state().status.receiving =
+            Some(Transfer { peer, id, index: manifest.index, bytes, size });
+        self.reports.tell(SnapshotReport::Progress { peer, id, bytes });
     }
 
     pub(crate) fn record_received(&self, from: NodeId, manifest: Manifest) {
@@ -341,19 +322,14 @@ impl SnapshotTransfers {
         state.status.received += 1;
         state.status.receiving = None;
         drop(state);
-        self.reports
-            .tell(SnapshotReport::Received { from, manifest });
+        self.reports.tell(SnapshotReport::Received { from, manifest });
     }
 
     /// Registers an outgoing transfer and returns its cancellation signal. `None` if the same
     /// transfer is already in progress.
     fn begin_send(&self, to: NodeId, manifest: &Manifest) -> Option<oneshot::Receiver<()>> {
         let mut state = self.state();
-        if state
-            .sending
-            .get(&to)
-            .is_some_and(|(id, _)| *id == manifest.id)
-        {
+        if state.sending.get(&to).is_some_and(|(id, _)| *id == manifest.id) {
             return None;
         }
         let (cancel_tx, cancel_rx) = oneshot::channel();
@@ -379,10 +355,7 @@ impl SnapshotTransfers {
             Err(BulkError::Queued(_)) => {}
             Err(_) => state.status.failed += 1,
         }
-        let is_current = state
-            .sending
-            .get(&to)
-            .is_some_and(|(current_id, _)| *current_id == id);
+        let is_current = state.sending.get(&to).is_some_and(|(current_id, _)| *current_id == id);
         if is_current {
             state.sending.remove(&to);
             state.status.sending.retain(|transfer| transfer.peer != to);

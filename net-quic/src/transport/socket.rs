@@ -89,10 +89,7 @@ impl Socket {
 
 impl AsyncUdpSocket for Socket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(WritablePoller {
-            socket: self,
-            readiness: None,
-        })
+        Box::pin(WritablePoller { socket: self, readiness: None })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -163,12 +160,8 @@ impl UdpPoller for WritablePoller {
         let wait_writable = || -> Pin<Box<dyn Future<Output = _> + Send + Sync>> {
             Box::pin(async move { socket.io.writable().await })
         };
-        let result = ready!(
-            self.readiness
-                .get_or_insert_with(wait_writable)
-                .as_mut()
-                .poll(context)
-        );
+        let result =
+            ready!(self.readiness.get_or_insert_with(wait_writable).as_mut().poll(context));
         self.readiness = None;
         Poll::Ready(result)
     }

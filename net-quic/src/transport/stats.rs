@@ -182,10 +182,8 @@ impl Stats {
     }
 
     fn warn_rate_limited(&self, counter: Counter, mut peer: String, reason: &dyn fmt::Display) {
-        let mut last_log_by_peer = self
-            .last_log_by_peer
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut last_log_by_peer =
+            self.last_log_by_peer.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         if last_log_by_peer.len() >= PEERS_MAX && !last_log_by_peer.contains_key(&peer) {
             last_log_by_peer
@@ -196,9 +194,7 @@ impl Stats {
             }
         }
         let logged_entry = last_log_by_peer.entry(peer.clone());
-        let entry = logged_entry
-            .and_modify(|entry| entry.1 += 1)
-            .or_insert((now, 0));
+        let entry = logged_entry.and_modify(|entry| entry.1 += 1).or_insert((now, 0));
         let (logged_at, suppressed_count) = *entry;
         if suppressed_count == 0 || now.duration_since(logged_at) >= LOG_INTERVAL {
             *entry = (now, 0);

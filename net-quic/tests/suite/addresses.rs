@@ -64,10 +64,7 @@ async fn a_handshake_that_the_other_side_abandons_has_not_failed() {
             if from == node_1.address {
                 return;
             }
-            relay_socket
-                .send_to(&packet[..length], node_1.address)
-                .await
-                .unwrap();
+            relay_socket.send_to(&packet[..length], node_1.address).await.unwrap();
         }
     };
     tokio::select! {
@@ -78,17 +75,12 @@ async fn a_handshake_that_the_other_side_abandons_has_not_failed() {
         loop {
             let (length, from) = relay_socket.recv_from(&mut packet).await.unwrap();
             if from != node_1.address {
-                relay_socket
-                    .send_to(&packet[..length], node_1.address)
-                    .await
-                    .unwrap();
+                relay_socket.send_to(&packet[..length], node_1.address).await.unwrap();
                 return;
             }
         }
     };
-    tokio::time::timeout(WAIT_LIMIT, relay_close_packet)
-        .await
-        .unwrap();
+    tokio::time::timeout(WAIT_LIMIT, relay_close_packet).await.unwrap();
     let client = client(&ca, Role::Client, &[&node_1]);
     client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap();
     assert_eq!(node_1.count(Counter::HandshakeFailed), 0);
@@ -172,13 +164,8 @@ async fn a_client_whose_address_changes_keeps_its_connection() {
     let (renumber_tx, renumber_rx) = mpsc::channel(1);
     let address = spawn_nat(node_1.address, renumber_rx).await;
     let identity = ca.issue(Role::Client).unwrap();
-    let client = Client::connect(
-        [(NodeId(1), address)].into(),
-        &identity,
-        Limits::default(),
-        None,
-    )
-    .unwrap();
+    let client =
+        Client::connect([(NodeId(1), address)].into(), &identity, Limits::default(), None).unwrap();
     assert!(call_succeeds(&client).await);
     renumber_tx.send(()).await.unwrap();
     assert!(call_succeeds(&client).await);
@@ -220,10 +207,7 @@ async fn peers_find_each_other_by_name_and_again_after_a_move() {
     resolver.set("two", &[node_2.address]);
     node_1.wait_for_connection(2).await;
     node_1.send(2, Message::Beat { number: 2 });
-    assert_eq!(
-        node_2.receive().await,
-        (NodeId(1), Message::Beat { number: 2 })
-    );
+    assert_eq!(node_2.receive().await, (NodeId(1), Message::Beat { number: 2 }));
 }
 
 /// The node with the lower ID cannot dial this one, which is behind a NAT.
@@ -241,21 +225,14 @@ fn a_connection_from_behind_a_nat_survives_a_failed_replacement() {
         let (mut node_1, node_2) = (start_short_lived(1), start_short_lived(2));
         resolver.set("one", &[node_1.address]);
         node_2.endpoint.set_resolver(Arc::new(resolver.clone()));
-        node_2
-            .endpoint
-            .set_hosts([(NodeId(1), host("one:7"))].into());
+        node_2.endpoint.set_hosts([(NodeId(1), host("one:7"))].into());
         node_2.wait_for_connection(1).await;
         // Dialing port 0 fails immediately.
         resolver.set("one", &[([127, 0, 0, 1], 0).into()]);
-        until("an attempt to replace it has failed", || {
-            node_2.count(Counter::HandshakeFailed) > 0
-        })
-        .await;
+        until("an attempt to replace it has failed", || node_2.count(Counter::HandshakeFailed) > 0)
+            .await;
         resolver.set("one", &[node_1.address]);
-        until("it is replaced", || {
-            node_1.count(Counter::PeersConnected) >= 2
-        })
-        .await;
+        until("it is replaced", || node_1.count(Counter::PeersConnected) >= 2).await;
         assert!(node_1.unreachable_rx.try_recv().is_err());
     });
 }
@@ -273,9 +250,7 @@ async fn an_offline_dual_stack_node_does_not_count_as_a_failed_handshake() {
     settings.limits.handshake_deadline = Duration::from_millis(50);
     let node_1 = start(settings);
     node_1.endpoint.set_resolver(Arc::new(resolver.clone()));
-    node_1
-        .endpoint
-        .set_hosts([(NodeId(2), host("two:7"))].into());
+    node_1.endpoint.set_hosts([(NodeId(2), host("two:7"))].into());
     let lookup_count = || resolver.lookup_count.load(SeqCst);
     until("it has tried twice and starts over", || lookup_count() > 2).await;
     assert_eq!(node_1.count(Counter::HandshakeFailed), 0);

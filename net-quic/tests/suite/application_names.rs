@@ -39,9 +39,7 @@ impl StateMachine for NamedMachine {
 }
 
 fn addresses(node_count: u16) -> Vec<SocketAddr> {
-    (1..=node_count)
-        .map(|node| ([127, 0, 0, 1], 7000 + node).into())
-        .collect()
+    (1..=node_count).map(|node| ([127, 0, 0, 1], 7000 + node).into()).collect()
 }
 
 /// A cluster on the loopback address of the simulated test machine.
@@ -53,9 +51,7 @@ async fn start(
     cluster: &ClusterDir,
     application_name: &'static str,
 ) -> Result<ReplicaNode<Raft>, StartError> {
-    let node = cluster
-        .start(NODE_1, NamedMachine(application_name))
-        .await?;
+    let node = cluster.start(NODE_1, NamedMachine(application_name)).await?;
     node.wait_until_ready().await.unwrap();
     Ok(node)
 }
@@ -71,12 +67,7 @@ fn a_directory_accepts_a_first_name_and_a_rollback_but_no_other_application() {
     Simulation::new(1).check(async |world| {
         let cluster = create_cluster(&world, 1);
         let start_and_stop = async |application_name| {
-            start(&cluster, application_name)
-                .await
-                .unwrap()
-                .shutdown()
-                .await
-                .unwrap()
+            start(&cluster, application_name).await.unwrap().shutdown().await.unwrap()
         };
         start_and_stop(CUSTOM_APPLICATION).await;
         // Release 0.1.2 did not write this file.
@@ -97,10 +88,7 @@ fn a_directory_accepts_a_first_name_and_a_rollback_but_no_other_application() {
 fn each_group_of_a_host_has_its_own_application() {
     Simulation::new(1).check(async |world| {
         let cluster = create_cluster(&world, 1);
-        let host = cluster
-            .start_host(cluster.host_settings(NODE_1).unwrap())
-            .await
-            .unwrap();
+        let host = cluster.start_host(cluster.host_settings(NODE_1).unwrap()).await.unwrap();
         let start = |group, name| {
             let settings = ReplicaSettings::<Raft>::new(GroupId(group), [NODE_1]);
             host.start_replica(settings, cluster.log_limits(), NamedMachine(name))
@@ -119,14 +107,9 @@ fn each_group_of_a_host_has_its_own_application() {
 fn the_built_in_store_gets_no_entry_of_a_service() {
     Simulation::new(1).check(async |world| {
         let cluster = create_cluster(&world, 3);
-        let store_node = cluster
-            .start::<Raft, _>(NodeId(3), KeyValue::default())
-            .await
-            .unwrap();
-        let unnamed_node = cluster
-            .start::<Raft, _>(NodeId(2), NamedMachine(CUSTOM_APPLICATION))
-            .await
-            .unwrap();
+        let store_node = cluster.start::<Raft, _>(NodeId(3), KeyValue::default()).await.unwrap();
+        let unnamed_node =
+            cluster.start::<Raft, _>(NodeId(2), NamedMachine(CUSTOM_APPLICATION)).await.unwrap();
         let _named_node = start(&cluster, "orders").await.unwrap();
         tokio::time::sleep(Duration::from_secs(3)).await;
         assert!(unnamed_node.progress().applied > Index::ZERO);
@@ -138,21 +121,15 @@ fn the_built_in_store_gets_no_entry_of_a_service() {
 fn restored_and_recovered_clusters_keep_the_application() {
     Simulation::new(1).check(async |world| {
         let cluster = create_cluster(&world, 1);
-        start(&cluster, "orders")
-            .await
-            .unwrap()
-            .shutdown()
-            .await
-            .unwrap();
+        start(&cluster, "orders").await.unwrap().shutdown().await.unwrap();
         // It has no snapshot yet.
         let survivors = [Survivor::read::<Raft>(&cluster.data(NODE_1)).unwrap()];
         let node = start(&cluster, "orders").await.unwrap();
         let backup = node.backup(&world.root().join("backup")).await.unwrap();
         node.shutdown().await.unwrap();
-        for (dir_name, source) in [
-            ("restored", Source::Backup(&backup)),
-            ("recovered", Source::Survivors(&survivors)),
-        ] {
+        for (dir_name, source) in
+            [("restored", Source::Backup(&backup)), ("recovered", Source::Survivors(&survivors))]
+        {
             let (dir, options) = (world.root().join(dir_name), RecoveryOptions::default());
             let new_cluster =
                 recovery::create_cluster::<Raft>(source, &dir, &addresses(1), options).unwrap();
@@ -160,12 +137,7 @@ fn restored_and_recovered_clusters_keep_the_application() {
                 "orders",
                 node::start::<Raft>(new_cluster.settings(NODE_1).unwrap()).await,
             );
-            start(&new_cluster, "orders")
-                .await
-                .unwrap()
-                .shutdown()
-                .await
-                .unwrap();
+            start(&new_cluster, "orders").await.unwrap().shutdown().await.unwrap();
         }
     });
 }

@@ -62,26 +62,17 @@ async fn start(
     limits: Limits,
     make_snapshot: impl Fn(u8) -> SnapshotChunks + Send + Sync + 'static,
 ) -> ReplicaNode<Raft> {
-    until("the port is free", || {
-        UdpSocket::bind(cluster.address(NodeId(1))).is_ok()
-    })
-    .await;
+    until("the port is free", || UdpSocket::bind(cluster.address(NodeId(1))).is_ok()).await;
     let mut settings = cluster.settings::<Raft>(NodeId(1)).unwrap();
     settings.runtime.placement = placement;
-    let machine = CountingMachine {
-        count: 0,
-        make_snapshot: Arc::new(make_snapshot),
-    };
+    let machine = CountingMachine { count: 0, make_snapshot: Arc::new(make_snapshot) };
     let start_future = cluster.start_with(settings, limits, machine);
     start_future.await.unwrap()
 }
 
 /// A snapshot after each command.
 fn frequent_snapshots() -> Limits {
-    Limits {
-        snapshot_bytes: 1,
-        ..Limits::default()
-    }
+    Limits { snapshot_bytes: 1, ..Limits::default() }
 }
 
 /// The snapshot is due at the same entry on every node and at every start.
@@ -139,9 +130,7 @@ fn an_application_may_wait_for_async_code_in_place_whatever_the_number_of_thread
         let mut builder = Builder::new_multi_thread();
         let runtime = builder.worker_threads(thread_count).enable_all().build();
         runtime.unwrap().block_on(async {
-            let machine = BlockingMachine {
-                uses_block_in_place: true,
-            };
+            let machine = BlockingMachine { uses_block_in_place: true };
             let node = cluster.start::<Raft, _>(NodeId(1), machine).await;
             let client = cluster.client().unwrap();
             let mut session = client.session(WAIT_LIMIT).await.unwrap();
@@ -154,27 +143,21 @@ fn an_application_may_wait_for_async_code_in_place_whatever_the_number_of_thread
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn blocking_a_tokio_thread_fails_with_the_remedy() {
     let cluster = TestDir::new(1);
-    let machine = BlockingMachine {
-        uses_block_in_place: false,
-    };
+    let machine = BlockingMachine { uses_block_in_place: false };
     let node = cluster.start::<Raft, _>(NodeId(1), machine).await;
     let client = cluster.client().unwrap();
     let mut session = client.session(WAIT_LIMIT).await.unwrap();
     let call = tokio::spawn(async move { session.call("wait").await });
     let reason = node.unwrap().wait().await.unwrap_err().to_string();
-    assert!(
-        reason.contains("inside `tokio::task::block_in_place`"),
-        "{reason}"
-    );
+    assert!(reason.contains("inside `tokio::task::block_in_place`"), "{reason}");
     call.abort();
 }
 
 #[tokio::test]
 #[should_panic(expected = "node 3: the application panicked")]
 async fn a_failed_node_fails_the_test_although_the_others_continue() {
-    let make_machine = |_: &ClusterDir, node: NodeId| BlockingMachine {
-        uses_block_in_place: node != NodeId(3),
-    };
+    let make_machine =
+        |_: &ClusterDir, node: NodeId| BlockingMachine { uses_block_in_place: node != NodeId(3) };
     let cluster = TestCluster::<Raft, _>::start(3, make_machine).await;
     let client = cluster.dir().client().unwrap();
     let mut session = client.session(WAIT_LIMIT).await.unwrap();
@@ -202,26 +185,14 @@ async fn a_test_may_expect_a_node_failure_and_restart_the_node() {
 async fn wait_until_ready_returns_none_if_the_state_cannot_be_restored() {
     let cluster = TestDir::new(1);
     let empty_snapshot = |_| -> SnapshotChunks { Box::new(iter::empty()) };
-    let node = start(
-        &cluster,
-        Placement::Apart,
-        frequent_snapshots(),
-        empty_snapshot,
-    )
-    .await;
+    let node = start(&cluster, Placement::Apart, frequent_snapshots(), empty_snapshot).await;
     let client = cluster.client().unwrap();
     let mut session = client.session(WAIT_LIMIT).await.unwrap();
     assert_eq!(session.call("count").await.unwrap()[..], [1]);
     until("it has a snapshot", || node.snapshots().kept > 0).await;
     node.shutdown().await.unwrap();
 
-    let mut node = start(
-        &cluster,
-        Placement::Apart,
-        frequent_snapshots(),
-        empty_snapshot,
-    )
-    .await;
+    let mut node = start(&cluster, Placement::Apart, frequent_snapshots(), empty_snapshot).await;
     assert_eq!(node.wait_until_ready().await, None);
     let reason = node.wait().await.unwrap_err().to_string();
     assert!(reason.contains("cannot be restored"), "{reason}");
@@ -252,13 +223,7 @@ async fn shutdown_aborts_a_snapshot_write() {
         let chunks = chunks.lock().unwrap().take();
         chunks.unwrap_or_else(|| Box::new(iter::empty()))
     };
-    let node = start(
-        &cluster,
-        Placement::Apart,
-        frequent_snapshots(),
-        make_snapshot,
-    )
-    .await;
+    let node = start(&cluster, Placement::Apart, frequent_snapshots(), make_snapshot).await;
     let client = cluster.client().unwrap();
     let mut session = client.session(WAIT_LIMIT).await.unwrap();
     assert_eq!(session.call("count").await.unwrap()[..], [1]);
@@ -290,10 +255,7 @@ async fn a_lower_limit_of_sessions_loses_no_acknowledged_command() {
     until("the limit is kept", || limit_file.exists()).await;
     node.shutdown().await.unwrap();
 
-    let lower_limit = Limits {
-        sessions_max: 2,
-        ..Limits::default()
-    };
+    let lower_limit = Limits { sessions_max: 2, ..Limits::default() };
     let node = start(lower_limit).await;
     assert_eq!(sessions[2].call("count").await.unwrap()[..], [2]);
     assert_eq!(sessions[0].call("count").await.unwrap()[..], [3]);

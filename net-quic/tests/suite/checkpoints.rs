@@ -54,10 +54,7 @@ impl Counter {
     }
 
     async fn wait_for_count(&self, count: u64) {
-        until("the replica has every command", || {
-            self.stored().count == count
-        })
-        .await;
+        until("the replica has every command", || self.stored().count == count).await;
     }
 }
 
@@ -203,11 +200,7 @@ async fn check_recovery_with_state<A: LogProtocol<Options: Send>>() {
 
     let new_dir = data_dir.with_extension("recovered");
     let recover = |options: RecoveryOptions<'_>| {
-        create_cluster::<A>(
-            Source::Survivors(slice::from_ref(&survivor)),
-            &new_dir,
-            options,
-        )
+        create_cluster::<A>(Source::Survivors(slice::from_ref(&survivor)), &new_dir, options)
     };
     let error = recover(RecoveryOptions::default()).unwrap_err();
     assert!(matches!(error, RecoveryError::NeedsState(_)), "{error}");
@@ -220,18 +213,12 @@ async fn check_recovery_with_state<A: LogProtocol<Options: Send>>() {
 
     let mut state_ahead_of_log = state.deep_copy();
     state_ahead_of_log.apply(Index(survivor.last().0 + 3), b"");
-    for (state, recovered_count) in [
-        (state_behind_log, 11),
-        (state, 11),
-        (state_ahead_of_log, 12),
-    ] {
+    for (state, recovered_count) in [(state_behind_log, 11), (state, 11), (state_ahead_of_log, 12)]
+    {
         let count_before = state.stored().count;
         let recovered_cluster = recover(with_state::<A>(&state)).unwrap();
         assert_eq!(state.stored().count, count_before, "the state is only read");
-        assert_eq!(
-            start_and_increment::<A>(&recovered_cluster).await,
-            recovered_count + 1
-        );
+        assert_eq!(start_and_increment::<A>(&recovered_cluster).await, recovered_count + 1);
         fs::remove_dir_all(&new_dir).unwrap();
     }
 }
@@ -252,10 +239,7 @@ async fn check_newest_state_is_recovered<A: LogProtocol<Options: Send>>() {
     let old_cluster = ClusterDir::open_or_create(&dir.path().join("old"), &addresses).unwrap();
     let (state, mut survivors) = (Counter::default(), Vec::new());
     for _ in 0..2 {
-        let node = old_cluster
-            .start::<A, _>(NodeId(1), state.clone())
-            .await
-            .unwrap();
+        let node = old_cluster.start::<A, _>(NodeId(1), state.clone()).await.unwrap();
         write_commands(&old_cluster, 2).await;
         node.shutdown().await.unwrap();
         survivors.push(Survivor::read::<A>(&old_cluster.data(NodeId(1))).unwrap());
@@ -271,9 +255,7 @@ async fn check_newest_state_is_recovered<A: LogProtocol<Options: Send>>() {
     newest_state.apply(survivors[1].last().next(), b"");
     let options = RecoveryOptions::default().with_state::<A, _>(|survivor| {
         let is_shorter = survivor.last() < survivors[1].last();
-        Ok(Some(
-            if is_shorter { &newest_state } else { &state }.deep_copy(),
-        ))
+        Ok(Some(if is_shorter { &newest_state } else { &state }.deep_copy()))
     });
     let (source, new_dir) = (Source::Survivors(&survivors), dir.path().join("two"));
     let recovery_result = create_cluster::<A>(source, &new_dir, options);
@@ -315,10 +297,7 @@ async fn sessions_are_not_rebuilt_from_the_uncommitted_entries_of_a_damaged_log(
     let is_known_committed = state.applied() <= survivor.committed();
     let source = Source::Survivors(slice::from_ref(&survivor));
     let new_cluster = create_cluster::<Raft>(source, &new_dir, with_state::<Raft>(&state)).unwrap();
-    let node = new_cluster
-        .start::<Raft, _>(NodeId(1), Counter::default())
-        .await
-        .unwrap();
+    let node = new_cluster.start::<Raft, _>(NodeId(1), Counter::default()).await.unwrap();
     let is_expired = call(&new_cluster, 1).await == Answer::Refused(Refusal::SessionExpired);
     // On a stalled machine the idle leader may have recorded its commit index in time.
     assert_eq!(is_expired, !is_known_committed);
@@ -335,10 +314,7 @@ async fn start_host(
     let (host, mut start_results) = (cluster.start_host(settings).await.unwrap(), Vec::new());
     for (group, state) in (1..).map(GroupId).zip(states) {
         let settings = ReplicaSettings::new(group, [NodeId(1)]);
-        start_results.push(
-            host.start_replica(settings, cluster.log_limits(), state.clone())
-                .await,
-        );
+        start_results.push(host.start_replica(settings, cluster.log_limits(), state.clone()).await);
     }
     (host, start_results)
 }
@@ -354,18 +330,14 @@ async fn increment_group(cluster: &ClusterDir, group: u32) -> Bytes {
 async fn every_group_of_a_host_is_recovered_with_its_own_state() {
     let (dir, addresses) = (tempfile::tempdir().unwrap(), free_addresses(1));
     let old_cluster = ClusterDir::open_or_create(&dir.path().join("old"), &addresses).unwrap();
-    let (old_cluster, states) = (
-        old_cluster.with_snapshot_every(COMMAND.len()),
-        Default::default(),
-    );
+    let (old_cluster, states) =
+        (old_cluster.with_snapshot_every(COMMAND.len()), Default::default());
     let (host, start_results) = start_host(&old_cluster, &states).await;
     for group in [1, 1, 1, 2, 2, 2, 2] {
         increment_group(&old_cluster, group).await;
     }
     until("the logs are truncated", || {
-        let mut logs = start_results
-            .iter()
-            .map(|result| result.as_ref().unwrap().status().log);
+        let mut logs = start_results.iter().map(|result| result.as_ref().unwrap().status().log);
         logs.all(|log| log.is_some_and(|log| log.base > Index::ZERO))
     })
     .await;
@@ -378,9 +350,7 @@ async fn every_group_of_a_host_is_recovered_with_its_own_state() {
     assert!(matches!(error, RecoveryError::NeedsState(_)), "{error}");
     let recover = |state_index_of: fn(u32) -> u32| {
         let options = RecoveryOptions::default().with_state::<Raft, _>(|survivor| {
-            Ok(Some(
-                states[state_index_of(survivor.group().0) as usize].clone(),
-            ))
+            Ok(Some(states[state_index_of(survivor.group().0) as usize].clone()))
         });
         create_cluster::<Raft>(Source::Hosts(&survivors), &new_dir, options)
     };
@@ -392,17 +362,12 @@ async fn every_group_of_a_host_is_recovered_with_its_own_state() {
     states.iter().for_each(|state| state.stored().owner = None);
     let (host, start_results) = start_host(&new_cluster, &states).await;
     assert!(
-        start_results
-            .iter()
-            .all(|result| matches!(result, Err(StartError::ForeignState { .. })))
+        start_results.iter().all(|result| matches!(result, Err(StartError::ForeignState { .. })))
     );
     host.shutdown().await;
     let (host, _replicas) = start_host(&new_cluster, &Default::default()).await;
     assert_eq!(
-        (
-            increment_group(&new_cluster, 1).await,
-            increment_group(&new_cluster, 2).await
-        ),
+        (increment_group(&new_cluster, 1).await, increment_group(&new_cluster, 2).await),
         ("4".into(), "5".into())
     );
     host.shutdown().await;
@@ -452,11 +417,7 @@ async fn a_replica_that_was_removed_and_added_again_is_recovered_with_its_new_st
     let survivors = [HostSurvivor::read::<Raft>(&cluster.data(nodes[1])).unwrap()];
     let new_dir = dir.path().join("new");
     let recover = |state: &Counter| {
-        create_cluster::<Raft>(
-            Source::Hosts(&survivors),
-            &new_dir,
-            with_state::<Raft>(state),
-        )
+        create_cluster::<Raft>(Source::Hosts(&survivors), &new_dir, with_state::<Raft>(state))
     };
     let error = recover(&old_states[1]).unwrap_err();
     assert!(matches!(error, RecoveryError::WrongState { .. }), "{error}");

@@ -22,17 +22,11 @@ async fn a_rejected_client_learns_why() {
     let addresses = [(NodeId(1), node_1.address)];
     let connect = || Client::connect(addresses.into(), &identity, Limits::default(), None).unwrap();
     let (first_client, second_client) = (connect(), connect());
-    let error = first_client
-        .inspect(NodeId(1), WAIT_LIMIT)
-        .await
-        .unwrap_err();
+    let error = first_client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap_err();
     assert!(error.to_string().contains("not serving yet"), "{error}");
     node_1.endpoint.serve(Echo, String::new);
     first_client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap();
-    let error = second_client
-        .inspect(NodeId(1), WAIT_LIMIT)
-        .await
-        .unwrap_err();
+    let error = second_client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap_err();
     let expected_reason = "too many clients with this certificate";
     assert!(error.to_string().contains(expected_reason), "{error}");
 }
@@ -74,10 +68,7 @@ fn a_client_that_the_leader_alone_rejects_learns_why_and_backs_off() {
         let expected_reason = "too many clients with this certificate";
         assert!(error.contains(expected_reason), "{error}");
         let refused_handshake_count = node_3.count(Counter::ClientsRefused);
-        assert!(
-            (1..40).contains(&refused_handshake_count),
-            "{refused_handshake_count}"
-        );
+        assert!((1..40).contains(&refused_handshake_count), "{refused_handshake_count}");
     });
 }
 
@@ -98,25 +89,15 @@ fn a_node_finishes_the_call_in_flight_before_closing_an_old_connection() {
         settings.limits.connection_age = Duration::from_secs(2);
         let node_1 = start(settings);
         node_1.endpoint.serve(SlowGateway, String::new);
-        let limits = Limits {
-            connection_age: Duration::MAX,
-            ..Limits::default()
-        };
-        let (addresses, identity) = (
-            [(NodeId(1), node_1.address)],
-            ca.issue(Role::Client).unwrap(),
-        );
+        let limits = Limits { connection_age: Duration::MAX, ..Limits::default() };
+        let (addresses, identity) =
+            ([(NodeId(1), node_1.address)], ca.issue(Role::Client).unwrap());
         let client = Client::connect(addresses.into(), &identity, limits, None).unwrap();
         let started_at = tokio::time::Instant::now();
         while node_1.count(Counter::ClientsConnected) < 2 {
             assert!(started_at.elapsed() < WAIT_LIMIT, "it never ends");
-            let call = client.call_at(
-                NodeId(1),
-                ClientId(1),
-                Sequence(1),
-                Bytes::new(),
-                WAIT_LIMIT,
-            );
+            let call =
+                client.call_at(NodeId(1), ClientId(1), Sequence(1), Bytes::new(), WAIT_LIMIT);
             assert_eq!(call.await, Ok(Answer::Done(Bytes::new())));
         }
     });

@@ -26,8 +26,7 @@ const SHORT_TIMEOUT: Duration = Duration::from_millis(50);
 
 fn start_echo_node(ca: &ClusterCa, id: u16) -> Node {
     let node = node(ca, id, 1);
-    node.endpoint
-        .serve(Echo, move || format!("{{\"node\":{id}}}"));
+    node.endpoint.serve(Echo, move || format!("{{\"node\":{id}}}"));
     node
 }
 
@@ -66,10 +65,8 @@ async fn four_thousand_callers_share_one_connection_and_each_gets_its_own_respon
         callers.spawn(async move {
             for call_number in 0..4 {
                 let sequence = caller_number * 4 + call_number;
-                let body = Bytes::from(vec![
-                    caller_number as u8;
-                    1 + (caller_number % 300) as usize
-                ]);
+                let body =
+                    Bytes::from(vec![caller_number as u8; 1 + (caller_number % 300) as usize]);
                 let call = client.call_at(
                     NodeId(1),
                     ClientId(caller_number.into()),
@@ -99,11 +96,7 @@ async fn counting_relay(server: SocketAddr) -> (SocketAddr, Arc<AtomicUsize>) {
                 client_address = from;
                 counter.fetch_add(1, SeqCst);
             }
-            let to = if from == server {
-                client_address
-            } else {
-                server
-            };
+            let to = if from == server { client_address } else { server };
             socket.send_to(&packet[..length], to).await.unwrap();
         }
     });
@@ -126,11 +119,8 @@ async fn callers_that_are_woken_together_share_their_packets() {
         let client = client.clone();
         callers.spawn(async move {
             for call_number in 0..CALLS_PER_CALLER {
-                let (id, sequence, body) = (
-                    ClientId(caller_number.into()),
-                    Sequence(call_number),
-                    "a body".into(),
-                );
+                let (id, sequence, body) =
+                    (ClientId(caller_number.into()), Sequence(call_number), "a body".into());
                 let call = client.call_at(NodeId(1), id, sequence, body, WAIT_LIMIT);
                 call.await.unwrap();
             }
@@ -139,10 +129,7 @@ async fn callers_that_are_woken_together_share_their_packets() {
     callers.join_all().await;
     let (packet_count, call_count) = (packet_count.load(SeqCst) as u64, CALLERS * CALLS_PER_CALLER);
     // A busy machine wakes them in smaller batches, and retransmits some packets.
-    assert!(
-        packet_count < call_count / 10,
-        "{packet_count} packets for {call_count} calls"
-    );
+    assert!(packet_count < call_count / 10, "{packet_count} packets for {call_count} calls");
 }
 
 #[tokio::test]
@@ -151,19 +138,10 @@ async fn a_call_without_a_response_is_unknown_and_disturbs_no_other() {
     let node_1 = start_echo_node(&ca, 1);
     let client = client(&ca, Role::Client, &[&node_1]);
     let call = |body: &'static [u8], timeout| {
-        client.call_at(
-            NodeId(1),
-            ClientId(1),
-            Sequence(1),
-            Bytes::from_static(body),
-            timeout,
-        )
+        client.call_at(NodeId(1), ClientId(1), Sequence(1), Bytes::from_static(body), timeout)
     };
     // Allow time for connecting.
-    assert_eq!(
-        call(b"first", WAIT_LIMIT).await,
-        Ok(echo_response(1, b"first"))
-    );
+    assert_eq!(call(b"first", WAIT_LIMIT).await, Ok(echo_response(1, b"first")));
     let (unanswered_result, other_result) =
         tokio::join!(call(b"never", SHORT_TIMEOUT), call(b"other", WAIT_LIMIT));
     assert_eq!(unanswered_result, Err(CallError::Timeout));
@@ -179,24 +157,12 @@ async fn a_call_that_was_never_sent_is_definitely_not_executed() {
     let client = client(&ca, Role::Client, &[&node_1, &non_serving_node]);
     let call = |node, body| client.call_at(node, ClientId(1), Sequence(1), body, WAIT_LIMIT);
     let error = call(NodeId(2), Bytes::new()).await.unwrap_err();
-    assert!(
-        matches!(
-            error,
-            CallError::Unreachable {
-                node: NodeId(2),
-                ..
-            }
-        ),
-        "{error}"
-    );
+    assert!(matches!(error, CallError::Unreachable { node: NodeId(2), .. }), "{error}");
     assert!(!error.is_unknown());
     let error = call(NodeId(9), Bytes::new()).await.unwrap_err();
     assert_eq!(error, CallError::UnknownNode(NodeId(9)));
     let error = call(NodeId(1), vec![0; 9 << 20].into()).await.unwrap_err();
-    assert!(
-        matches!(error, CallError::TooLarge { limit, .. } if limit == 8 << 20),
-        "{error}"
-    );
+    assert!(matches!(error, CallError::TooLarge { limit, .. } if limit == 8 << 20), "{error}");
     assert_eq!(
         call(NodeId(1), Bytes::new()).await,
         Ok(echo_response(1, b"")),
@@ -240,10 +206,7 @@ async fn a_client_closes_a_connection_that_it_has_replaced() {
     settings.limits.clients_of_one = 1;
     let node_1 = start(settings);
     node_1.endpoint.serve(Echo, String::new);
-    let limits = Limits {
-        connection_age: Duration::from_millis(300),
-        ..Limits::default()
-    };
+    let limits = Limits { connection_age: Duration::from_millis(300), ..Limits::default() };
     let (address, identity) = (node_1.address, ca.issue(Role::Client).unwrap());
     let client = Client::connect([(NodeId(1), address)].into(), &identity, limits, None).unwrap();
     let mut session = client.session(WAIT_LIMIT).await.unwrap();
@@ -267,33 +230,21 @@ fn one_slow_call_does_not_cause_failover_from_a_responsive_node() {
         let call = |body: &'static [u8], timeout| {
             client.call(ClientId(1), Sequence(1), Bytes::from_static(body), timeout)
         };
-        assert_eq!(
-            call(b"first", WAIT_LIMIT).await,
-            Ok(echo_response(1, b"first"))
-        );
+        assert_eq!(call(b"first", WAIT_LIMIT).await, Ok(echo_response(1, b"first")));
         let other_calls = async {
             loop {
-                assert_eq!(
-                    call(b"other", WAIT_LIMIT).await,
-                    Ok(echo_response(1, b"other"))
-                );
+                assert_eq!(call(b"other", WAIT_LIMIT).await, Ok(echo_response(1, b"other")));
             }
         };
         tokio::select! {
             slow_result = call(b"never", 60 * SHORT_TIMEOUT) => assert_eq!(slow_result, Err(CallError::Timeout)),
             () = other_calls => {}
         }
-        assert_eq!(
-            call(b"next", WAIT_LIMIT).await,
-            Ok(echo_response(1, b"next"))
-        );
+        assert_eq!(call(b"next", WAIT_LIMIT).await, Ok(echo_response(1, b"next")));
         assert_eq!(node_2.count(Counter::Calls), 0);
         // No other caller gets a response either, so the node may be down.
         assert_eq!(call(b"never", SHORT_TIMEOUT).await, Err(CallError::Timeout));
-        assert_eq!(
-            call(b"next", WAIT_LIMIT).await,
-            Ok(echo_response(1, b"next"))
-        );
+        assert_eq!(call(b"next", WAIT_LIMIT).await, Ok(echo_response(1, b"next")));
         assert_eq!(node_2.count(Counter::Calls), 1);
     });
 }
@@ -315,17 +266,10 @@ fn a_call_for_which_no_new_session_is_opened_was_not_executed() {
         }
         let ca = generate_ca();
         let node_1 = node(&ca, 1, 1);
-        node_1
-            .endpoint
-            .serve(ExpiringGateway(AtomicUsize::new(0)), String::new);
+        node_1.endpoint.serve(ExpiringGateway(AtomicUsize::new(0)), String::new);
         let client = client(&ca, Role::Client, &[&node_1]);
         let session_pool = client.session_pool(Duration::from_secs(2));
-        let result = session_pool
-            .session()
-            .await
-            .unwrap()
-            .call("a command")
-            .await;
+        let result = session_pool.session().await.unwrap().call("a command").await;
         let expected_error = SessionError::Refused(Refusal::NotLeader(None)).to_string();
         assert_eq!(result.unwrap_err().to_string(), expected_error);
     });
@@ -346,8 +290,7 @@ async fn a_hint_is_followed_to_the_node_that_leads() {
     let ca = generate_ca();
     let nodes = [1, 2, 3].map(|id| node(&ca, id, 1));
     for (node, is_leader) in nodes.iter().zip([false, false, true]) {
-        node.endpoint
-            .serve(LeaderOrFollower(is_leader), String::new);
+        node.endpoint.serve(LeaderOrFollower(is_leader), String::new);
     }
     let client = client(&ca, Role::Client, &[&nodes[0], &nodes[1], &nodes[2]]);
     for sequence in 1..=3 {
@@ -370,43 +313,20 @@ async fn a_node_that_shuts_down_responds_to_the_calls_it_accepted() {
     let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);
     let gate = Arc::new(Semaphore::new(0));
-    node_1
-        .endpoint
-        .serve(BlockedGateway(Arc::clone(&gate)), String::new);
+    node_1.endpoint.serve(BlockedGateway(Arc::clone(&gate)), String::new);
     let client = client(&ca, Role::Client, &[&node_1]);
     let task_client = client.clone();
     let call = tokio::spawn(async move {
-        task_client
-            .call_at(
-                NodeId(1),
-                ClientId(1),
-                Sequence(1),
-                Bytes::new(),
-                WAIT_LIMIT,
-            )
-            .await
+        task_client.call_at(NodeId(1), ClientId(1), Sequence(1), Bytes::new(), WAIT_LIMIT).await
     });
-    crate::cluster::until("the call has been taken", || {
-        node_1.count(Counter::Calls) == 1
-    })
-    .await;
+    crate::cluster::until("the call has been taken", || node_1.count(Counter::Calls) == 1).await;
     let close_task = tokio::spawn(node_1.endpoint.close());
     gate.add_permits(1);
     assert_eq!(call.await.unwrap(), Ok(echo_response(1, b"")));
     close_task.await.unwrap();
-    let late_result = client
-        .call_at(
-            NodeId(1),
-            ClientId(1),
-            Sequence(2),
-            Bytes::new(),
-            SHORT_TIMEOUT,
-        )
-        .await;
-    assert!(
-        !late_result.unwrap_err().is_unknown(),
-        "no node is reachable"
-    );
+    let late_result =
+        client.call_at(NodeId(1), ClientId(1), Sequence(2), Bytes::new(), SHORT_TIMEOUT).await;
+    assert!(!late_result.unwrap_err().is_unknown(), "no node is reachable");
 }
 
 /// At the limit the node stops reading, so further requests wait at the client.
@@ -467,15 +387,9 @@ fn an_operator_isolates_a_node_and_heals_it_again() {
         crate::cluster::exchange_addresses(&[&node_1, &node_2]);
         node_1.wait_for_connection(2).await;
         let operator = client(&ca, Role::Operator, &[&node_1]);
-        operator
-            .link(NodeId(1), "isolate", WAIT_LIMIT)
-            .await
-            .unwrap();
+        operator.link(NodeId(1), "isolate", WAIT_LIMIT).await.unwrap();
         assert_eq!(node_1.wait_for_unreachable_peer().await, NodeId(2));
-        let error = operator
-            .link(NodeId(1), "lag 2", WAIT_LIMIT)
-            .await
-            .unwrap_err();
+        let error = operator.link(NodeId(1), "lag 2", WAIT_LIMIT).await.unwrap_err();
         assert!(error.to_string().contains("known are cut"), "{error}");
         operator.link(NodeId(1), "heal", WAIT_LIMIT).await.unwrap();
         node_1.wait_for_connection(2).await;
@@ -488,19 +402,9 @@ async fn a_client_of_another_authority_reaches_no_node() {
     let (ca, other_ca) = (generate_ca(), ClusterCa::generate(CLUSTER).unwrap());
     let node_1 = start_echo_node(&ca, 1);
     let client = client(&other_ca, Role::Client, &[&node_1]);
-    let result = client
-        .call_at(
-            NodeId(1),
-            ClientId(1),
-            Sequence(1),
-            Bytes::new(),
-            WAIT_LIMIT,
-        )
-        .await;
-    assert!(
-        matches!(result, Err(CallError::Unreachable { .. })),
-        "{result:?}"
-    );
+    let result =
+        client.call_at(NodeId(1), ClientId(1), Sequence(1), Bytes::new(), WAIT_LIMIT).await;
+    assert!(matches!(result, Err(CallError::Unreachable { .. })), "{result:?}");
 }
 
 /// Responds with the requested number of bytes.
@@ -537,12 +441,7 @@ async fn a_response_of_any_length_arrives_and_hurts_no_other_caller() {
         }
     };
     let frame_bytes_max = 8 << 20;
-    tokio::join!(
-        call(40 << 20),
-        call(frame_bytes_max),
-        call(frame_bytes_max - 16),
-        small_calls
-    );
+    tokio::join!(call(40 << 20), call(frame_bytes_max), call(frame_bytes_max - 16), small_calls);
     assert_eq!(node_1.count(Counter::ClientsConnected), 1);
 }
 
@@ -554,17 +453,9 @@ async fn an_old_client_gets_an_unknown_outcome_for_an_oversized_response() {
     let node_1 = node(&ca, 1, 1);
     node_1.endpoint.serve(LargeResponses, String::new);
     let identity = ca.issue(Role::Client).unwrap();
-    let limits = Limits {
-        versions: 1..=1,
-        ..Limits::default()
-    };
-    let old_client = Client::connect(
-        [(NodeId(1), node_1.address)].into(),
-        &identity,
-        limits,
-        None,
-    )
-    .unwrap();
+    let limits = Limits { versions: 1..=1, ..Limits::default() };
+    let old_client =
+        Client::connect([(NodeId(1), node_1.address)].into(), &identity, limits, None).unwrap();
     let call = |response_bytes: usize| {
         let body = response_bytes.to_string().into();
         old_client.call_at(NodeId(1), ClientId(1), Sequence(1), body, WAIT_LIMIT)

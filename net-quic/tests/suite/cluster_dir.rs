@@ -29,10 +29,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 fn renew(cluster: &TestDir, file_stems: &[&str], validity: Duration) {
     for file_stem in file_stems {
         let file = |extension: &str| cluster.path().join(format!("{file_stem}.{extension}"));
-        cluster
-            .authority()
-            .renew(&file("pem"), &file("key"), validity)
-            .unwrap();
+        cluster.authority().renew(&file("pem"), &file("key"), validity).unwrap();
     }
 }
 
@@ -72,15 +69,9 @@ fn one_call_renews_all_certificates_in_a_directory() {
     let file_stems = ["client", "node-1", "node-2", "operator"];
     renew(&cluster, &file_stems, DAY);
     let renewed_certificates = cluster.renew().unwrap();
-    let roles: Vec<_> = renewed_certificates
-        .iter()
-        .map(|certificate| certificate.role)
-        .collect();
+    let roles: Vec<_> = renewed_certificates.iter().map(|certificate| certificate.role).collect();
     let node_roles = [1, 2].map(|id| Role::Node(NodeId(id)));
-    assert_eq!(
-        roles,
-        [Role::Client, node_roles[0], node_roles[1], Role::Operator]
-    );
+    assert_eq!(roles, [Role::Client, node_roles[0], node_roles[1], Role::Operator]);
     fs::remove_file(cluster.path().join("ca.key")).unwrap();
     for role in roles {
         let identity = cluster.identity(role).unwrap();
@@ -100,10 +91,7 @@ fn an_existing_empty_directory_is_rejected_and_stays_empty() {
     // A new file system has this directory.
     fs::create_dir(directory.path().join("lost+found")).unwrap();
     let reason = open(directory.path()).unwrap_err().to_string();
-    assert!(
-        reason.contains("name a directory that does not exist"),
-        "{reason}"
-    );
+    assert!(reason.contains("name a directory that does not exist"), "{reason}");
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
     open(&directory.path().join("cluster")).unwrap();
 }
@@ -139,15 +127,9 @@ async fn a_test_cluster_node_restarts_from_a_snapshot() {
     let client = cluster.dir().client().unwrap();
     let mut session = client.session(WAIT_LIMIT).await.unwrap();
     for count in 1..=2 {
-        assert_eq!(
-            session.call(vec![0_u8; 20 << 10]).await.unwrap()[..],
-            [count]
-        );
+        assert_eq!(session.call(vec![0_u8; 20 << 10]).await.unwrap()[..], [count]);
     }
-    until("it has a snapshot", || {
-        cluster.node(node).snapshots().kept > 0
-    })
-    .await;
+    until("it has a snapshot", || cluster.node(node).snapshots().kept > 0).await;
     cluster.stop(node).await;
     cluster.run(node).await;
     assert_eq!(session.call("count").await.unwrap()[..], [3]);
@@ -188,10 +170,7 @@ fn a_crl_on_an_unmounted_disk_is_an_error() {
     cluster.identity(Role::Client).unwrap();
     symlink("unmounted/revoked.pem", cluster.path().join("revoked.pem")).unwrap();
     let error = cluster.identity(Role::Client).unwrap_err().to_string();
-    assert!(
-        error.contains("revoked.pem") && error.contains("mount its disk"),
-        "{error}"
-    );
+    assert!(error.contains("revoked.pem") && error.contains("mount its disk"), "{error}");
 }
 
 /// A renewed certificate would be rejected until all nodes trust the new CA.
@@ -235,10 +214,7 @@ fn hosts_operators_and_nodes_with_other_settings_outlive_their_certificates() {
         let _host_2 = cluster.start_host(settings).await.unwrap();
         let operator = cluster.operator().unwrap();
         fs::rename(&moved_key_file, &key_file).unwrap();
-        until("the first certificates have expired", || {
-            wall_clock() > expires_at
-        })
-        .await;
+        until("the first certificates have expired", || wall_clock() > expires_at).await;
         for node in [1, 2] {
             operator.inspect(NodeId(node), WAIT_LIMIT).await.unwrap();
         }
@@ -274,9 +250,7 @@ async fn a_node_rejects_a_key_that_its_directory_revokes() {
     let crl = pem::encode(&pem::Pem::new("X509 CRL", crl.to_vec()));
     fs::write(file("revoked.pem"), crl).unwrap();
     let new_identity = authority.issue(Role::Operator).unwrap();
-    new_identity
-        .save(&file("operator.pem"), &file("operator.key"))
-        .unwrap();
+    new_identity.save(&file("operator.pem"), &file("operator.key")).unwrap();
     let _node_1 = start().await;
     inspect(&cluster).await.unwrap();
     inspect(&impostor).await.unwrap_err();
@@ -305,10 +279,7 @@ async fn hosts_can_be_set_after_the_start_and_any_node_serves_reads() {
         .zip(free_addresses(2))
         .map(|(node, address)| (node, address.to_string().parse().unwrap()))
         .collect();
-    let limits = replicated_log::Limits {
-        reads_anywhere: true,
-        ..cluster.log_limits()
-    };
+    let limits = replicated_log::Limits { reads_anywhere: true, ..cluster.log_limits() };
     let client = cluster.client().unwrap();
     let mut nodes = Vec::new();
     for (node, host_address) in &host_addresses {

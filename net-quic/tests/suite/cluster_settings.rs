@@ -23,10 +23,7 @@ struct Nodes<A: LogProtocol> {
 
 impl<A: LogProtocol> Nodes<A> {
     fn new() -> Self {
-        Self {
-            replicas: BTreeMap::new(),
-            cluster: TestDir::new(3),
-        }
+        Self { replicas: BTreeMap::new(), cluster: TestDir::new(3) }
     }
 
     async fn stop(&mut self, id: u16) {
@@ -39,9 +36,7 @@ impl<A: LogProtocol> Nodes<A> {
         self.stop(id).await;
         let mut settings = self.cluster.settings::<A>(NodeId(id)).unwrap();
         settings.protocol = options.clone();
-        let start_future = self
-            .cluster
-            .start_with(settings, Limits::default(), Sum::default());
+        let start_future = self.cluster.start_with(settings, Limits::default(), Sum::default());
         self.replicas.insert(id, start_future.await.unwrap());
     }
 
@@ -64,10 +59,7 @@ impl<A: LogProtocol> Nodes<A> {
             let text = operator.inspect(NodeId(id), WAIT_LIMIT).await.unwrap();
             let status: serde_json::Value = serde_json::from_str(&text).unwrap();
             let value = status[field].to_string();
-            value
-                .contains(expected_text)
-                .then_some(())
-                .ok_or((field, value))
+            value.contains(expected_text).then_some(()).ok_or((field, value))
         };
         retry(WAIT_LIMIT, inspect).await;
     }
@@ -80,27 +72,15 @@ async fn check_leases_change_in_two_rounds<A: LogProtocol>(
     lease_options: A::Options,
 ) {
     let mut nodes = Nodes::<A>::new();
-    for (id, options) in [
-        (1, &lease_options),
-        (2, &Default::default()),
-        (3, &Default::default()),
-    ] {
+    for (id, options) in [(1, &lease_options), (2, &Default::default()), (3, &Default::default())] {
         nodes.restart(id, options).await;
     }
     for id in 1..=3 {
-        nodes
-            .wait_for_status_field(id, "settings_differ", setting_name)
-            .await;
+        nodes.wait_for_status_field(id, "settings_differ", setting_name).await;
     }
     nodes.commit_and_wait_for(&[2, 3]).await;
     let mismatched_progress = nodes.replicas[&1].progress();
-    assert_eq!(
-        (
-            mismatched_progress.applied.0,
-            mismatched_progress.leadership.leader
-        ),
-        (0, None)
-    );
+    assert_eq!((mismatched_progress.applied.0, mismatched_progress.leadership.leader), (0, None));
     for options in [&transitional_options, &lease_options] {
         for id in 1..=3 {
             nodes.restart(id, options).await;
@@ -140,20 +120,15 @@ fn multipaxos_leases_are_compared_and_can_be_turned_on_node_by_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mismatched_quorum_sizes_are_reported_by_both_nodes() {
     let mut nodes = Nodes::<MultiPaxos>::new();
-    let flexible_quorums = multipaxos::Options {
-        phase1: Some(3),
-        phase2: Some(1),
-        ..Default::default()
-    };
+    let flexible_quorums =
+        multipaxos::Options { phase1: Some(3), phase2: Some(1), ..Default::default() };
     nodes.restart(1, &flexible_quorums).await;
     nodes.restart(2, &Default::default()).await;
     for (id, expected_text) in [
         (1, "`phase2` is 1 on this node and majority on node 2"),
         (2, "`phase2` is majority on this node and 1 on node 1"),
     ] {
-        nodes
-            .wait_for_status_field(id, "settings_differ", expected_text)
-            .await;
+        nodes.wait_for_status_field(id, "settings_differ", expected_text).await;
     }
 }
 
@@ -168,17 +143,11 @@ async fn a_replica_with_another_session_limit_is_cut_off_from_its_group_only() {
     }
     let client = hosts.client(Role::Client);
     let mut group_2_session = open_session(&client, 2).await;
-    let limits = Limits {
-        sessions_max: 2,
-        ..Limits::default()
-    };
+    let limits = Limits { sessions_max: 2, ..Limits::default() };
     let mismatched_replica = hosts.hosts[&3].start_replica(settings(), limits, Sum::default());
     let mismatched_replica = mismatched_replica.await.unwrap();
     let stats = hosts.hosts[&3].stats();
-    until("it drops messages", || {
-        stats.count(Counter::SettingsDiffer) > 0
-    })
-    .await;
+    until("it drops messages", || stats.count(Counter::SettingsDiffer) > 0).await;
     assert_eq!(add(&mut group_2_session, 1).await, 1);
     assert_eq!(mismatched_replica.progress().applied.0, 0);
     // Node 3 is needed for a quorum from here on.
@@ -192,16 +161,12 @@ async fn a_replica_with_another_session_limit_is_cut_off_from_its_group_only() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_reformatted_disks_serve_only_when_the_operator_has_named_all_disks() {
     let mut nodes = Nodes::<Raft>::new();
-    let disks = INITIAL_MEMBERS
-        .map(|id| (id, nodes.cluster.format(id)))
-        .into();
+    let disks = INITIAL_MEMBERS.map(|id| (id, nodes.cluster.format(id))).into();
     for id in [1, 2] {
         nodes.restart(id, &Default::default()).await;
     }
     for id in [1, 2] {
-        nodes
-            .wait_for_status_field(id, "bootstrap_awaits", "[3]")
-            .await;
+        nodes.wait_for_status_field(id, "bootstrap_awaits", "[3]").await;
         assert_eq!(nodes.replicas[&id].progress().leadership.leader, None);
     }
     for id in [1, 2] {
@@ -239,9 +204,7 @@ fn the_election_timeout_changes_under_leases_without_losing_the_quorum() {
         }
         // This node could vote while a leader's lease lasts.
         nodes.restart(1, &options_with(0, 200)).await;
-        nodes
-            .wait_for_status_field(1, "settings_differ", "`election_timeout` is 200ms")
-            .await;
+        nodes.wait_for_status_field(1, "settings_differ", "`election_timeout` is 200ms").await;
     });
 }
 
@@ -267,9 +230,7 @@ fn a_permanent_setting_cannot_change_even_on_all_nodes() {
             let mut settings = nodes.cluster.settings::<MultiPaxos>(NodeId(1)).unwrap();
             settings.protocol = options_with(changed_setting, value);
             let start_future =
-                nodes
-                    .cluster
-                    .start_with(settings, Limits::default(), Sum::default());
+                nodes.cluster.start_with(settings, Limits::default(), Sum::default());
             let error = start_future.await.unwrap_err();
             assert!(
                 matches!(&error, node::StartError::OtherSetting { name, .. } if name == changed_setting),

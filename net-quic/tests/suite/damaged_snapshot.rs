@@ -14,10 +14,7 @@ async fn a_node_joins_though_the_leaders_disk_has_damaged_its_snapshot() {
     let address = free_addresses(1)[0];
     let mut settings = cluster.settings::<Raft>(NodeId(1)).unwrap();
     settings.protocol.keep_bytes = 0;
-    let limits = Limits {
-        snapshot_bytes: 64 << 10,
-        ..Limits::default()
-    };
+    let limits = Limits { snapshot_bytes: 64 << 10, ..Limits::default() };
     let leader = cluster.start_with(settings, limits, CommandHistory::default());
     let leader = leader.await.unwrap();
     let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();

@@ -64,9 +64,7 @@ fn failure_message<const HAS_CHECKSUM: bool>(
             let cluster = TestCluster::start::<Raft, _>(&world, 3, |_, _| {
                 Typed(Store::<HAS_CHECKSUM>::default())
             });
-            world
-                .inject_random_faults(World::FAULTS, Duration::from_secs(1))
-                .await;
+            world.inject_random_faults(World::FAULTS, Duration::from_secs(1)).await;
             cluster.converge().await;
             let client = cluster.client().typed::<Store<HAS_CHECKSUM>>(TIMEOUT);
             client.call(&bug).await.unwrap();
@@ -80,10 +78,9 @@ fn assert_equal_states_detects_divergence_and_fields_missing_from_snapshots() {
     let check =
         async |cluster: TestCluster| cluster.assert_equal_states::<Typed<Store<false>>>().await;
     assert_eq!(failure_message::<false>(None, check), None);
-    for (bug, expected_text) in [
-        (Bug::HashOrder, "and node 2"),
-        (Bug::FieldNotInSnapshots, "its snapshot restores"),
-    ] {
+    for (bug, expected_text) in
+        [(Bug::HashOrder, "and node 2"), (Bug::FieldNotInSnapshots, "its snapshot restores")]
+    {
         let failure = failure_message::<false>(Some(bug), check).unwrap();
         assert!(failure.contains(expected_text), "{failure}");
     }
@@ -96,15 +93,9 @@ fn converge_compares_the_states_or_says_that_it_cannot() {
     };
     assert_eq!(failure_message::<true>(None, check), None);
     let divergence_error = failure_message::<true>(Some(Bug::HashOrder), check).unwrap();
-    assert!(
-        divergence_error.contains("different checksums"),
-        "{divergence_error}"
-    );
+    assert!(divergence_error.contains("different checksums"), "{divergence_error}");
     let no_checksum_error = failure_message::<false>(None, check).unwrap();
-    assert!(
-        no_checksum_error.contains("cannot be compared"),
-        "{no_checksum_error}"
-    );
+    assert!(no_checksum_error.contains("cannot be compared"), "{no_checksum_error}");
 }
 
 #[test]
@@ -113,10 +104,8 @@ fn a_periodic_comparison_without_a_checksum_warns_once() {
         let addresses = [world.address(NodeId(0))];
         let cluster =
             ClusterDir::open_or_create(&world.root().join("cluster"), &addresses).unwrap();
-        let node = cluster
-            .start::<Raft, _>(NodeId(1), Typed(Store::<false>::default()))
-            .await
-            .unwrap();
+        let node =
+            cluster.start::<Raft, _>(NodeId(1), Typed(Store::<false>::default())).await.unwrap();
         node.compare_checksums_every(Duration::from_secs(1));
         tokio::time::sleep(Duration::from_secs(5)).await;
     });
@@ -134,10 +123,7 @@ fn a_typed_checksum_ignores_only_the_order_of_unordered_collections() {
     let nested_map =
         || HashMap::<u8, HashSet<u8>>::from_iter((0..50).map(|key| (key, (0..key).collect())));
     assert_eq!(checksum(nested_map()), checksum(nested_map()));
-    assert_eq!(
-        checksum(BinaryHeap::from([3, 1, 2])),
-        checksum(BinaryHeap::from([3, 2, 1]))
-    );
+    assert_eq!(checksum(BinaryHeap::from([3, 1, 2])), checksum(BinaryHeap::from([3, 2, 1])));
     assert_ne!(checksum(vec![1, 2]), checksum(vec![2, 1]));
     assert_ne!(
         checksum(vec![HashSet::from([1]), [2].into()]),

@@ -16,10 +16,7 @@ async fn two_peers_exchange_messages_of_every_class() {
     let payload = Bytes::from(vec![7; 300_000]);
     for message in [
         Message::Beat { number: 1 },
-        Message::Entry {
-            number: 2,
-            payload: payload.clone(),
-        },
+        Message::Entry { number: 2, payload: payload.clone() },
         Message::Chunk { payload },
     ] {
         node_1.send(2, message.clone());
@@ -38,9 +35,7 @@ async fn messages_of_one_class_keep_their_order() {
     let sender = tokio::spawn(async move {
         for number in 0..20_000 {
             let payload = Bytes::from(vec![0; (number % 97) as usize]);
-            node_2
-                .peers
-                .send(NodeId(1), Message::Entry { number, payload });
+            node_2.peers.send(NodeId(1), Message::Entry { number, payload });
             if number % 10 == 9 {
                 node_2.peers.flush();
                 tokio::task::yield_now().await;
@@ -60,22 +55,11 @@ async fn messages_of_one_class_keep_their_order() {
 async fn a_client_gets_a_response() {
     let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);
-    node_1
-        .endpoint
-        .serve(Echo, || "{\"role\":\"leader\"}".into());
+    node_1.endpoint.serve(Echo, || "{\"role\":\"leader\"}".into());
     let client = client(&ca, Role::Client, &[&node_1]);
-    let call = client.call_at(
-        NodeId(1),
-        ClientId(9),
-        Sequence(5),
-        "hello".into(),
-        WAIT_LIMIT,
-    );
+    let call = client.call_at(NodeId(1), ClientId(9), Sequence(5), "hello".into(), WAIT_LIMIT);
     let response = call.await.unwrap();
-    assert_eq!(
-        response,
-        Answer::Done(b"\x05\0\0\0\0\0\0\0hello"[..].into())
-    );
+    assert_eq!(response, Answer::Done(b"\x05\0\0\0\0\0\0\0hello"[..].into()));
     let status_json = client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap();
     assert_eq!(status_json, "{\"role\":\"leader\"}");
 }

@@ -36,10 +36,7 @@ impl NumberSet {
 
     async fn wait_for_numbers_below(&self, end: u32) {
         let expected_numbers: BTreeSet<u32> = (0..end).collect();
-        until("a node has all data", || {
-            *self.0.lock().unwrap() == expected_numbers
-        })
-        .await;
+        until("a node has all data", || *self.0.lock().unwrap() == expected_numbers).await;
     }
 }
 
@@ -94,19 +91,13 @@ async fn check_existing_data<A: LogProtocol>() {
     };
     let cluster = bootstrap().unwrap();
     let second_attempt = bootstrap();
-    assert!(
-        matches!(second_attempt, Err(RecoveryError::Exists(_))),
-        "{second_attempt:?}"
-    );
+    assert!(matches!(second_attempt, Err(RecoveryError::Exists(_))), "{second_attempt:?}");
     let entry_count = fs::read_dir(directory.path()).unwrap().count();
     assert_eq!(entry_count, 1, "only the cluster is left");
 
     let mut nodes = start::<A>(&cluster, INITIAL_SIZE).await;
     let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
-    session
-        .call(INITIAL_SIZE.to_le_bytes().to_vec())
-        .await
-        .unwrap();
+    session.call(INITIAL_SIZE.to_le_bytes().to_vec()).await.unwrap();
     // No member has taken a snapshot yet, so this node receives the initial one.
     let (joiner_state, address) = (NumberSet::default(), free_addresses(1)[0]);
     let join_future = cluster.join::<A, _>(NodeId(4), address, joiner_state.clone(), WAIT_LIMIT);
@@ -157,8 +148,7 @@ impl StateMachine for OnDiskState {
     fn restore(&mut self, chunks: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
         let bytes: Vec<u8> = chunks.flatten().collect();
         let applied_bytes: [u8; 8] = bytes.try_into().map_err(|_| "no number")?;
-        self.applied
-            .store(u64::from_le_bytes(applied_bytes), SeqCst);
+        self.applied.store(u64::from_le_bytes(applied_bytes), SeqCst);
         self.restore_count.fetch_add(1, SeqCst);
         Ok(())
     }
@@ -191,10 +181,7 @@ fn a_state_that_has_applied_another_log_cannot_bootstrap_a_cluster() {
     used_state.applied.store(7, SeqCst);
     let result = recovery::bootstrap_with::<Raft, _>(used_state, &cluster_dir, &free_addresses(1));
     let reason = result.unwrap_err().to_string();
-    assert!(
-        reason.contains("entry 7") && reason.contains("`create_cluster`"),
-        "{reason}"
-    );
+    assert!(reason.contains("entry 7") && reason.contains("`create_cluster`"), "{reason}");
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
 }
 
@@ -203,10 +190,8 @@ fn a_state_that_has_applied_another_log_cannot_bootstrap_a_cluster() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_used_state_is_rejected_beside_a_blank_or_a_restored_log() {
     let directory = TempDir::new().unwrap();
-    let (blank_dir, restored_dir) = (
-        directory.path().join("blank"),
-        directory.path().join("restored"),
-    );
+    let (blank_dir, restored_dir) =
+        (directory.path().join("blank"), directory.path().join("restored"));
     let clusters = [
         ClusterDir::open_or_create(&blank_dir, &free_addresses(1)).unwrap(),
         recovery::bootstrap_with::<Raft, _>(
@@ -221,18 +206,11 @@ async fn a_used_state_is_rejected_beside_a_blank_or_a_restored_log() {
         used_state.applied.store(7, SeqCst);
         // A rejected start must not make the next one succeed.
         for _ in 0..2 {
-            let result = cluster
-                .start::<Raft, _>(NodeId(1), used_state.clone())
-                .await;
+            let result = cluster.start::<Raft, _>(NodeId(1), used_state.clone()).await;
             let reason = net_quic::explain(&result.unwrap_err());
-            assert!(
-                reason.contains("entries up to 7, but no node has run"),
-                "{reason}"
-            );
+            assert!(reason.contains("entries up to 7, but no node has run"), "{reason}");
         }
-        let node = cluster
-            .start::<Raft, _>(NodeId(1), OnDiskState::default())
-            .await;
+        let node = cluster.start::<Raft, _>(NodeId(1), OnDiskState::default()).await;
         let mut session = cluster.client().unwrap().session(WAIT_LIMIT).await.unwrap();
         session.call("a command").await.unwrap();
         node.unwrap().shutdown().await.unwrap();

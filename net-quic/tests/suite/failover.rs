@@ -35,12 +35,7 @@ async fn a_client_tries_the_nodes_listed_after_an_unreachable_node() {
     let node_4 = node(&ca, 4, 1);
     node_4.endpoint.serve(Echo, String::new);
     let silent_address = silent_socket.local_addr().unwrap();
-    let addresses = [
-        node_1.address,
-        silent_address,
-        node_3.address,
-        node_4.address,
-    ];
+    let addresses = [node_1.address, silent_address, node_3.address, node_4.address];
     let addresses = (1..).map(NodeId).zip(addresses).collect();
     let identity = ca.issue(Role::Client).unwrap();
     let client = Client::connect(addresses, &identity, Limits::default(), None).unwrap();
@@ -52,10 +47,7 @@ async fn a_client_tries_the_nodes_listed_after_an_unreachable_node() {
 #[tokio::test]
 async fn a_follower_with_a_full_disk_does_not_keep_a_client_from_the_leader() {
     let ca = generate_ca();
-    let (node_1, node_2) = (
-        start_rejecting_node(&ca, 1, Refusal::DiskFull),
-        node(&ca, 2, 1),
-    );
+    let (node_1, node_2) = (start_rejecting_node(&ca, 1, Refusal::DiskFull), node(&ca, 2, 1));
     node_2.endpoint.serve(Echo, String::new);
     let client = client(&ca, Role::Client, &[&node_1, &node_2]);
     client.session(WAIT_LIMIT).await.unwrap();
@@ -78,15 +70,7 @@ async fn abandoned_calls_use_bounded_memory() {
     let client = client(&ca, Role::Client, &[&node_1]);
     client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap();
     let body = Bytes::from(vec![0; 1 << 20]);
-    let call = || {
-        client.call_at(
-            NodeId(1),
-            ClientId(1),
-            Sequence(1),
-            body.clone(),
-            WAIT_LIMIT,
-        )
-    };
+    let call = || client.call_at(NodeId(1), ClientId(1), Sequence(1), body.clone(), WAIT_LIMIT);
     for call_number in 0..300 {
         // Each request is sent and immediately cancelled.
         let response = call().now_or_never();

@@ -27,15 +27,10 @@ fn identity_round_trips_through_files_and_its_key_is_private() {
     let ca = generate_ca();
     ca.save(directory.path()).unwrap();
     let identity = ca.issue(Role::Node(NodeId(3))).unwrap();
-    let (pem_file, key_file) = (
-        directory.path().join("node-3.pem"),
-        directory.path().join("node-3.key"),
-    );
+    let (pem_file, key_file) =
+        (directory.path().join("node-3.pem"), directory.path().join("node-3.key"));
     identity.save(&pem_file, &key_file).unwrap();
-    assert_eq!(
-        fs::metadata(&key_file).unwrap().permissions().mode() & 0o777,
-        0o600
-    );
+    assert_eq!(fs::metadata(&key_file).unwrap().permissions().mode() & 0o777, 0o600);
     let loaded_identity =
         Identity::load(&pem_file, &key_file, &directory.path().join("ca.pem")).unwrap();
     assert_eq!(
@@ -46,10 +41,7 @@ fn identity_round_trips_through_files_and_its_key_is_private() {
 
     fs::set_permissions(&key_file, fs::Permissions::from_mode(0o640)).unwrap();
     let error = Identity::load(&pem_file, &key_file, &directory.path().join("ca.pem")).unwrap_err();
-    assert!(
-        matches!(error, NetError::KeyExposed { mode: 0o640, .. }),
-        "{error}"
-    );
+    assert!(matches!(error, NetError::KeyExposed { mode: 0o640, .. }), "{error}");
     assert!(error.to_string().contains("chmod 600"), "{error}");
 }
 
@@ -57,10 +49,7 @@ fn identity_round_trips_through_files_and_its_key_is_private() {
 fn an_error_names_the_file() {
     let directory = TempDir::new().unwrap();
     generate_ca().save(directory.path()).unwrap();
-    let (ca_file, key_file) = (
-        directory.path().join("ca.pem"),
-        directory.path().join("ca.key"),
-    );
+    let (ca_file, key_file) = (directory.path().join("ca.pem"), directory.path().join("ca.key"));
     let missing_file = directory.path().join("missing.pem");
     let error = Identity::load(&missing_file, &key_file, &ca_file).unwrap_err();
     assert!(error.to_string().contains("missing.pem"), "{error}");
@@ -74,10 +63,7 @@ fn an_error_names_the_file() {
 fn a_key_never_reaches_a_log() {
     let identity = generate_ca().issue(Role::Client).unwrap();
     let debug_text = format!("{identity:?}");
-    assert!(
-        debug_text.contains("Client") && debug_text.len() < 200,
-        "{debug_text}"
-    );
+    assert!(debug_text.contains("Client") && debug_text.len() < 200, "{debug_text}");
 }
 
 #[tokio::test]

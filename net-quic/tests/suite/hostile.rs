@@ -40,10 +40,7 @@ async fn assert_still_serves(ca: &ClusterCa, node_1: &mut Node) {
     exchange_addresses(&[node_1, &node_2]);
     node_2.wait_for_connection(1).await;
     node_2.send(1, Message::Beat { number: 7 });
-    assert_eq!(
-        node_1.receive().await,
-        (NodeId(2), Message::Beat { number: 7 })
-    );
+    assert_eq!(node_1.receive().await, (NodeId(2), Message::Beat { number: 7 }));
 }
 
 /// A CA that issues deliberately invalid certificates.
@@ -59,11 +56,7 @@ impl Forger {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         let certificate = params.self_signed(&key).unwrap().into();
-        Self {
-            params,
-            key,
-            certificate,
-        }
+        Self { params, key, certificate }
     }
 
     /// A certificate of node `id` for these purposes. Self-signed if `is_ca_signed` is false.
@@ -88,10 +81,8 @@ impl Forger {
     }
 }
 
-const SERVER_AND_CLIENT_AUTH: [ExtendedKeyUsagePurpose; 2] = [
-    ExtendedKeyUsagePurpose::ServerAuth,
-    ExtendedKeyUsagePurpose::ClientAuth,
-];
+const SERVER_AND_CLIENT_AUTH: [ExtendedKeyUsagePurpose; 2] =
+    [ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
 
 /// X1: a self-signed certificate, a server-only certificate, and no certificate.
 #[tokio::test]
@@ -100,21 +91,9 @@ async fn a_certificate_that_proves_nothing_is_rejected() {
     let node_1 = start(config(forger.issue(1, &SERVER_AND_CLIENT_AUTH, true), 1, 1));
     let valid_identity = forger.issue(2, &SERVER_AND_CLIENT_AUTH, true);
     let cases = [
-        (
-            "signed by itself",
-            forger.issue(2, &SERVER_AND_CLIENT_AUTH, false),
-            true,
-        ),
-        (
-            "for servers only",
-            forger.issue(2, &SERVER_AND_CLIENT_AUTH[..1], true),
-            true,
-        ),
-        (
-            "none",
-            forger.issue(2, &SERVER_AND_CLIENT_AUTH, true),
-            false,
-        ),
+        ("signed by itself", forger.issue(2, &SERVER_AND_CLIENT_AUTH, false), true),
+        ("for servers only", forger.issue(2, &SERVER_AND_CLIENT_AUTH[..1], true), true),
+        ("none", forger.issue(2, &SERVER_AND_CLIENT_AUTH, true), false),
     ];
     for (expected_failures, (description, identity, presents_certificate)) in (1..).zip(cases) {
         let client_config = hostile::config(&identity, presents_certificate, PEER, None).unwrap();
@@ -123,10 +102,7 @@ async fn a_certificate_that_proves_nothing_is_rejected() {
             // The dialer completes its handshake before the listener has verified the certificate.
             raw_client.connection.closed().await;
         }
-        until(description, || {
-            node_1.count(Counter::HandshakeFailed) == expected_failures
-        })
-        .await;
+        until(description, || node_1.count(Counter::HandshakeFailed) == expected_failures).await;
         assert!(node_1.endpoint.connected().is_empty(), "{description}");
     }
     let raw_client = raw::dial(node_1.address, 1, raw::config(&valid_identity, PEER, None));
@@ -144,10 +120,7 @@ async fn a_revoked_certificate_is_disconnected_and_cannot_reconnect() {
     let stolen_identity = node_identity(&ca, 2);
     let node_1 = start(config(own_identity.clone(), 1, 1));
     node_1.endpoint.serve(Echo, String::new);
-    let (impostor, node_3) = (
-        start(config(stolen_identity.clone(), 2, 1)),
-        node(&ca, 3, 1),
-    );
+    let (impostor, node_3) = (start(config(stolen_identity.clone(), 2, 1)), node(&ca, 3, 1));
     exchange_addresses(&[&node_1, &impostor, &node_3]);
     node_1.wait_for_connection(2).await;
     node_1.wait_for_connection(3).await;
@@ -158,21 +131,10 @@ async fn a_revoked_certificate_is_disconnected_and_cannot_reconnect() {
             .expect("a free port");
     call(&revoked_client, 1).await;
 
-    let crl = ca
-        .revoke(&[&stolen_identity.chain()[0], &client_identity.chain()[0]])
-        .unwrap();
-    node_1
-        .endpoint
-        .reload(&own_identity.revoking(vec![crl]))
-        .unwrap();
-    until("both are turned out", || {
-        node_1.count(Counter::CertificateRevoked) >= 2
-    })
-    .await;
-    until("the thief is gone", || {
-        node_1.endpoint.connected() == [NodeId(3)]
-    })
-    .await;
+    let crl = ca.revoke(&[&stolen_identity.chain()[0], &client_identity.chain()[0]]).unwrap();
+    node_1.endpoint.reload(&own_identity.revoking(vec![crl])).unwrap();
+    until("both are turned out", || node_1.count(Counter::CertificateRevoked) >= 2).await;
+    until("the thief is gone", || node_1.endpoint.connected() == [NodeId(3)]).await;
     // The revoked node keeps dialing or being dialed.
     let revocations_before = node_1.count(Counter::CertificateRevoked);
     let raw_client = raw::dial(node_1.address, 1, raw::config(&stolen_identity, PEER, None)).await;
@@ -184,17 +146,9 @@ async fn a_revoked_certificate_is_disconnected_and_cannot_reconnect() {
     })
     .await;
     let result = revoked_client
-        .call(
-            ClientId(7),
-            Sequence(2),
-            b"again".to_vec().into(),
-            Duration::from_millis(500),
-        )
+        .call(ClientId(7), Sequence(2), b"again".to_vec().into(), Duration::from_millis(500))
         .await;
-    assert!(
-        result.is_err(),
-        "a revoked client got a response: {result:?}"
-    );
+    assert!(result.is_err(), "a revoked client got a response: {result:?}");
     assert_eq!(node_1.endpoint.connected(), [NodeId(3)]);
 }
 
@@ -204,14 +158,9 @@ async fn a_revoked_certificate_is_disconnected_and_cannot_reconnect() {
 async fn a_crl_of_the_old_ca_revokes_no_certificate_of_the_new_ca() {
     let (old_ca, new_ca) = (generate_ca(), generate_ca());
     let both_roots = vec![old_ca.certificate().clone(), new_ca.certificate().clone()];
-    let crl = old_ca
-        .revoke(&[&node_identity(&old_ca, 3).chain()[0]])
-        .unwrap();
-    let with_revocations = |identity: Identity| {
-        identity
-            .trusting(both_roots.clone())
-            .revoking(vec![crl.clone()])
-    };
+    let crl = old_ca.revoke(&[&node_identity(&old_ca, 3).chain()[0]]).unwrap();
+    let with_revocations =
+        |identity: Identity| identity.trusting(both_roots.clone()).revoking(vec![crl.clone()]);
     let node_1 = start(config(with_revocations(node_identity(&old_ca, 1)), 1, 1));
     let node_2 = start(config(with_revocations(node_identity(&new_ca, 2)), 2, 1));
     exchange_addresses(&[&node_1, &node_2]);
@@ -230,27 +179,14 @@ async fn nw_08_rotation_under_load_fails_no_request() {
     node_1.endpoint.serve(Echo, String::new);
     let connect = |ca: &ClusterCa, trusted_roots: Vec<CertificateDer<'static>>| {
         let identity = ca.issue(Role::Client).unwrap().trusting(trusted_roots);
-        let limits = Limits {
-            connection_age: Duration::from_millis(300),
-            ..Limits::default()
-        };
-        Client::connect(
-            [(NodeId(1), node_1.address)].into(),
-            &identity,
-            limits,
-            None,
-        )
-        .unwrap()
+        let limits = Limits { connection_age: Duration::from_millis(300), ..Limits::default() };
+        Client::connect([(NodeId(1), node_1.address)].into(), &identity, limits, None).unwrap()
     };
     // Operators give both CAs first to clients, then to nodes. Then each gets a new certificate.
     let mut current_client = connect(&old_ca, both_roots.clone());
     let mut call_count = 0;
     for (authority, trusted_roots, next_client) in [
-        (
-            &old_ca,
-            both_roots.clone(),
-            Some(connect(&new_ca, both_roots.clone())),
-        ),
+        (&old_ca, both_roots.clone(), Some(connect(&new_ca, both_roots.clone()))),
         (&new_ca, both_roots.clone(), None),
         (&new_ca, vec![new_ca.certificate().clone()], None),
     ] {
@@ -269,12 +205,7 @@ async fn nw_08_rotation_under_load_fails_no_request() {
     }
     let failures_before = node_1.count(Counter::HandshakeFailed);
     let old_ca_identity = old_ca.issue(Role::Client).unwrap().trusting(both_roots);
-    let _ = raw::dial(
-        node_1.address,
-        1,
-        raw::config(&old_ca_identity, CLIENT, None),
-    )
-    .await;
+    let _ = raw::dial(node_1.address, 1, raw::config(&old_ca_identity, CLIENT, None)).await;
     until("the old certificate is rejected", || {
         node_1.count(Counter::HandshakeFailed) > failures_before
     })
@@ -295,10 +226,7 @@ async fn a_node_reports_the_lifetime_of_its_certificate() {
     );
     let now = std::time::SystemTime::now();
     let short_lived_identity = ca.issue_between(Role::Node(NodeId(1)), now - day, now + day);
-    node_1
-        .endpoint
-        .reload(&short_lived_identity.unwrap())
-        .unwrap();
+    node_1.endpoint.reload(&short_lived_identity.unwrap()).unwrap();
     assert!(node_1.endpoint.certificate_expires() <= day);
 }
 
@@ -333,10 +261,7 @@ async fn nw_02_repeated_rejected_connections_do_not_fill_the_log() {
     let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);
     let identity = node_identity(&ca, 2);
-    let forged_hello = hostile::Hello {
-        cluster: 1,
-        ..raw::hello(2, 1)
-    };
+    let forged_hello = hostile::Hello { cluster: 1, ..raw::hello(2, 1) };
     let endpoint = hostile::socket().unwrap();
     for attempt_count in 1..=40 {
         let client_config = raw::config(&identity, PEER, None);
@@ -346,10 +271,7 @@ async fn nw_02_repeated_rejected_connections_do_not_fill_the_log() {
         let raw_client = raw_client.unwrap();
         let _streams = raw_client.begin(&forged_hello.frame()).await;
         raw_client.connection.closed().await;
-        until("it is counted", || {
-            node_1.count(Counter::WrongCluster) == attempt_count
-        })
-        .await;
+        until("it is counted", || node_1.count(Counter::WrongCluster) == attempt_count).await;
     }
     assert_eq!(line_count.load(Relaxed), 1);
 }
@@ -398,11 +320,7 @@ async fn a_flood_of_handshakes_is_bounded_and_lets_a_peer_in() {
     let silent_identity = node_identity(&ca, 3);
     let mut flood_tasks = tokio::task::JoinSet::new();
     for attempt_number in 0..200 {
-        let identity = if attempt_number % 2 == 0 {
-            &foreign_identity
-        } else {
-            &silent_identity
-        };
+        let identity = if attempt_number % 2 == 0 { &foreign_identity } else { &silent_identity };
         let client_config = raw::config(identity, PEER, None);
         let address = node_1.address;
         flood_tasks.spawn(async move {
@@ -420,10 +338,7 @@ async fn a_flood_of_handshakes_is_bounded_and_lets_a_peer_in() {
     let deferred_or_rejected_count =
         node_1.count(Counter::Retried) + node_1.count(Counter::TurnedAway);
     // Quinn drops further packets before the node sees them.
-    assert!(
-        deferred_or_rejected_count >= 8,
-        "{deferred_or_rejected_count} of 200 were held off"
-    );
+    assert!(deferred_or_rejected_count >= 8, "{deferred_or_rejected_count} of 200 were held off");
     assert_still_serves(&ca, &mut node_1).await;
 }
 
@@ -457,10 +372,7 @@ async fn x8_one_address_cannot_block_the_handshakes_of_others() {
             }
         });
     }
-    until("most are turned away", || {
-        node_1.count(Counter::TurnedAway) >= 40
-    })
-    .await;
+    until("most are turned away", || node_1.count(Counter::TurnedAway) >= 40).await;
     let honest_client = client(&ca, Role::Client, &[&node_1]);
     for sequence in 0..20 {
         call(&honest_client, sequence).await;
@@ -494,10 +406,8 @@ async fn idle_connections_are_bounded_and_disturb_no_client() {
         let streams = raw_client.begin(&raw::hello(0, 0).frame()).await.unwrap();
         connections.push((raw_client, streams));
     }
-    until("those above the limit are turned away", || {
-        node_1.count(Counter::TurnedAway) == 51
-    })
-    .await;
+    until("those above the limit are turned away", || node_1.count(Counter::TurnedAway) == 51)
+        .await;
     assert_eq!(node_1.count(Counter::ClientsConnected), 100);
     for sequence in 2..100 {
         call(&honest_client, sequence).await;
@@ -516,19 +426,12 @@ async fn x6_one_certificate_cannot_take_all_client_slots() {
     let greedy_identity = ca.issue(Role::Client).unwrap();
     let mut connections = Vec::new();
     for _ in 0..20 {
-        let raw_client = raw::dial(
-            node_1.address,
-            1,
-            raw::config(&greedy_identity, CLIENT, None),
-        );
+        let raw_client = raw::dial(node_1.address, 1, raw::config(&greedy_identity, CLIENT, None));
         let raw_client = raw_client.await.unwrap();
         let streams = raw_client.begin(&raw::hello(0, 0).frame()).await.unwrap();
         connections.push((raw_client, streams));
     }
-    until("all others are turned away", || {
-        node_1.count(Counter::TurnedAway) == 16
-    })
-    .await;
+    until("all others are turned away", || node_1.count(Counter::TurnedAway) == 16).await;
     assert_eq!(node_1.count(Counter::ClientsRefused), 16);
     let honest_client = client(&ca, Role::Client, &[&node_1]);
     call(&honest_client, 1).await;
@@ -542,10 +445,7 @@ async fn x6_one_certificate_cannot_take_all_client_slots() {
         streams.map(|streams| (raw_client, streams))
     })
     .await;
-    until("it is let in", || {
-        node_1.count(Counter::ClientsConnected) == 6
-    })
-    .await;
+    until("it is let in", || node_1.count(Counter::ClientsConnected) == 6).await;
 }
 
 /// NW-05: unfinished streams are limited to three per connection, and one that never sends its
@@ -571,17 +471,11 @@ async fn streams_that_are_never_finished_are_bounded() {
     let mut silent_stream = raw_client.connection.open_uni().await.unwrap();
     let fourth_stream =
         tokio::time::timeout(Duration::from_millis(100), raw_client.connection.open_uni());
-    assert!(
-        fourth_stream.await.is_err(),
-        "a fourth stream was let through"
-    );
+    assert!(fourth_stream.await.is_err(), "a fourth stream was let through");
     silent_stream.write_all(&[]).await.unwrap();
     silent_stream.reset(0u32.into()).unwrap();
     raw_client.connection.closed().await;
-    until("the peer is gone", || {
-        node_1.endpoint.connected().is_empty()
-    })
-    .await;
+    until("the peer is gone", || node_1.endpoint.connected().is_empty()).await;
     assert_still_serves(&ca, &mut node_1).await;
 }
 
@@ -599,21 +493,14 @@ fn the_quic_library_is_not_older_than_its_advisories() {
         split_version(rest.split_once('"').unwrap().0)
     };
     let lock_lines: Vec<&str> = include_str!("../../../Cargo.lock").lines().collect();
-    let package_line_index = lock_lines
-        .iter()
-        .position(|line| *line == "name = \"quinn-proto\"");
+    let package_line_index = lock_lines.iter().position(|line| *line == "name = \"quinn-proto\"");
     let locked_version = parse_version(lock_lines[package_line_index.unwrap() + 1]);
     let mut manifest_lines = include_str!("../../../Cargo.toml").lines();
-    let required_version = parse_version(
-        manifest_lines
-            .find(|line| line.starts_with("quinn-proto"))
-            .unwrap(),
-    );
+    let required_version =
+        parse_version(manifest_lines.find(|line| line.starts_with("quinn-proto")).unwrap());
     for version in [locked_version, required_version] {
         assert!(version >= vec![0, 11, 19], "quinn-proto {version:?}");
     }
-    let package_lines = lock_lines
-        .iter()
-        .filter(|line| **line == "name = \"quinn-proto\"");
+    let package_lines = lock_lines.iter().filter(|line| **line == "name = \"quinn-proto\"");
     assert_eq!(package_lines.count(), 1, "one version of quinn-proto");
 }

@@ -29,9 +29,7 @@ pub(crate) async fn dial_and_send(
     alpn: &[u8],
     first_bytes: &[u8],
 ) -> Option<Raw> {
-    let raw_client = raw::dial(node.address, 1, raw::config(identity, alpn, None))
-        .await
-        .ok()?;
+    let raw_client = raw::dial(node.address, 1, raw::config(identity, alpn, None)).await.ok()?;
     // The rejection may arrive before anything is sent.
     if let Ok((mut send, _recv)) = raw_client.connection.open_bi().await {
         let _ = send.write_all(first_bytes).await;
@@ -47,25 +45,16 @@ async fn assert_rejected(
     raw_client: Option<Raw>,
     counter: Counter,
 ) {
-    until(&format!("{} is counted", counter.name()), || {
-        node_1.count(counter) == 1
-    })
-    .await;
+    until(&format!("{} is counted", counter.name()), || node_1.count(counter) == 1).await;
     if let Some(raw) = raw_client {
         raw.connection.closed().await;
     }
-    assert!(
-        node_1.endpoint.connected().is_empty(),
-        "no connection was accepted"
-    );
+    assert!(node_1.endpoint.connected().is_empty(), "no connection was accepted");
     let mut node_2 = node(ca, 2, 1);
     exchange_addresses(&[node_1, &node_2]);
     node_2.wait_for_connection(1).await;
     node_2.send(1, Message::Beat { number: 7 });
-    assert_eq!(
-        node_1.receive().await,
-        (NodeId(2), Message::Beat { number: 7 })
-    );
+    assert_eq!(node_1.receive().await, (NodeId(2), Message::Beat { number: 7 }));
 }
 
 async fn check_dial_is_rejected(
@@ -102,8 +91,7 @@ async fn a_certificate_of_another_authority_is_rejected() {
 async fn an_expired_certificate_is_rejected() {
     let now = SystemTime::now();
     let issue_identity = move |ca: &ClusterCa| {
-        ca.issue_between(Role::Node(NodeId(2)), now - 2 * HOUR, now - HOUR)
-            .unwrap()
+        ca.issue_between(Role::Node(NodeId(2)), now - 2 * HOUR, now - HOUR).unwrap()
     };
     check_dial_is_rejected(
         issue_identity,
@@ -119,8 +107,7 @@ async fn an_expired_certificate_is_rejected() {
 async fn a_certificate_that_is_not_yet_valid_is_rejected() {
     let now = SystemTime::now();
     let issue_identity = move |ca: &ClusterCa| {
-        ca.issue_between(Role::Node(NodeId(2)), now + HOUR, now + 2 * HOUR)
-            .unwrap()
+        ca.issue_between(Role::Node(NodeId(2)), now + HOUR, now + 2 * HOUR).unwrap()
     };
     check_dial_is_rejected(
         issue_identity,
@@ -149,13 +136,8 @@ async fn the_certificate_of_node_two_cannot_claim_to_be_node_three() {
 async fn a_node_that_impersonates_another_is_sent_nothing() {
     let ca = generate_ca();
     let (node_1, node_3) = (node(&ca, 1, 1), node(&ca, 3, 1));
-    node_1
-        .endpoint
-        .set_members([(NodeId(2), node_3.address)].into());
-    until("the handshake fails", || {
-        node_1.count(Counter::HandshakeFailed) > 0
-    })
-    .await;
+    node_1.endpoint.set_members([(NodeId(2), node_3.address)].into());
+    until("the handshake fails", || node_1.count(Counter::HandshakeFailed) > 0).await;
     assert!(node_1.endpoint.connected().is_empty() && node_3.endpoint.connected().is_empty());
 }
 
@@ -163,53 +145,30 @@ async fn a_node_that_impersonates_another_is_sent_nothing() {
 #[tokio::test]
 async fn a_client_cannot_speak_to_peers() {
     let issue_identity = |ca: &ClusterCa| ca.issue(Role::Client).unwrap();
-    check_dial_is_rejected(
-        issue_identity,
-        PEER,
-        &raw::hello(0, 0).frame(),
-        Counter::RoleRefused,
-    )
-    .await;
+    check_dial_is_rejected(issue_identity, PEER, &raw::hello(0, 0).frame(), Counter::RoleRefused)
+        .await;
 }
 
 #[tokio::test]
 async fn an_operator_cannot_speak_to_peers() {
     let issue_identity = |ca: &ClusterCa| ca.issue(Role::Operator).unwrap();
-    check_dial_is_rejected(
-        issue_identity,
-        PEER,
-        &raw::hello(2, 1).frame(),
-        Counter::RoleRefused,
-    )
-    .await;
+    check_dial_is_rejected(issue_identity, PEER, &raw::hello(2, 1).frame(), Counter::RoleRefused)
+        .await;
 }
 
 #[tokio::test]
 async fn a_node_cannot_connect_as_a_client() {
     let issue_identity = |ca: &ClusterCa| node_identity(ca, 2);
-    check_dial_is_rejected(
-        issue_identity,
-        CLIENT,
-        &raw::hello(0, 0).frame(),
-        Counter::RoleRefused,
-    )
-    .await;
+    check_dial_is_rejected(issue_identity, CLIENT, &raw::hello(0, 0).frame(), Counter::RoleRefused)
+        .await;
 }
 
 /// X4, NW-02: in the hello.
 #[tokio::test]
 async fn a_hello_of_another_cluster_is_rejected() {
-    let hello = Hello {
-        cluster: 5,
-        ..raw::hello(2, 1)
-    };
-    check_dial_is_rejected(
-        |ca| node_identity(ca, 2),
-        PEER,
-        &hello.frame(),
-        Counter::WrongCluster,
-    )
-    .await;
+    let hello = Hello { cluster: 5, ..raw::hello(2, 1) };
+    check_dial_is_rejected(|ca| node_identity(ca, 2), PEER, &hello.frame(), Counter::WrongCluster)
+        .await;
 }
 
 /// X4: in the certificate, from an authority that is trusted for both clusters.
@@ -217,11 +176,7 @@ async fn a_hello_of_another_cluster_is_rejected() {
 async fn a_certificate_of_another_cluster_is_rejected() {
     let (ca, other_ca) = (generate_ca(), ClusterCa::generate(ClusterId(5)).unwrap());
     let both_roots = vec![ca.certificate().clone(), other_ca.certificate().clone()];
-    let mut node_1 = start(config(
-        node_identity(&ca, 1).trusting(both_roots.clone()),
-        1,
-        1,
-    ));
+    let mut node_1 = start(config(node_identity(&ca, 1).trusting(both_roots.clone()), 1, 1));
     let foreign_identity = node_identity(&other_ca, 2).trusting(both_roots);
     let raw_client =
         dial_and_send(&node_1, &foreign_identity, PEER, &raw::hello(2, 1).frame()).await;
@@ -231,10 +186,7 @@ async fn a_certificate_of_another_cluster_is_rejected() {
 /// X4, NW-02.
 #[tokio::test]
 async fn a_peer_without_a_version_in_common_is_rejected() {
-    let hello = Hello {
-        versions: (9, 12),
-        ..raw::hello(2, 1)
-    };
+    let hello = Hello { versions: (9, 12), ..raw::hello(2, 1) };
     check_dial_is_rejected(
         |ca| node_identity(ca, 2),
         PEER,
@@ -260,29 +212,16 @@ async fn an_unknown_protocol_is_rejected() {
 /// X5, NW-04.
 #[tokio::test]
 async fn garbage_instead_of_a_hello_is_rejected() {
-    let hello = Hello {
-        magic: *b"GET / HT",
-        ..raw::hello(2, 1)
-    };
-    check_dial_is_rejected(
-        |ca| node_identity(ca, 2),
-        PEER,
-        &hello.frame(),
-        Counter::BadHello,
-    )
-    .await;
+    let hello = Hello { magic: *b"GET / HT", ..raw::hello(2, 1) };
+    check_dial_is_rejected(|ca| node_identity(ca, 2), PEER, &hello.frame(), Counter::BadHello)
+        .await;
 }
 
 /// X5, NW-04.
 #[tokio::test]
 async fn a_first_frame_of_four_gibibytes_is_rejected() {
-    check_dial_is_rejected(
-        |ca| node_identity(ca, 2),
-        PEER,
-        &[0xff; 9],
-        Counter::OversizeFrame,
-    )
-    .await;
+    check_dial_is_rejected(|ca| node_identity(ca, 2), PEER, &[0xff; 9], Counter::OversizeFrame)
+        .await;
 }
 
 /// X5, NW-04: after a valid hello. Each case is the bytes on a control stream and the expected
@@ -301,17 +240,13 @@ async fn bad_frames_of_a_good_peer_end_its_connection_and_nothing_else() {
         let ca = generate_ca();
         let node_1 = node(&ca, 1, 1);
         let identity = node_identity(&ca, 3);
-        let raw_client = raw::dial(node_1.address, 1, raw::config(&identity, PEER, None))
-            .await
-            .unwrap();
+        let raw_client =
+            raw::dial(node_1.address, 1, raw::config(&identity, PEER, None)).await.unwrap();
         let _hello_streams = raw_client.settle(&raw::hello(3, 1)).await.unwrap();
         node_1.wait_for_connection(3).await;
         let _stream = raw_client.control(bytes).await.unwrap();
         raw_client.connection.closed().await;
-        until("the peer is gone", || {
-            node_1.endpoint.connected().is_empty()
-        })
-        .await;
+        until("the peer is gone", || node_1.endpoint.connected().is_empty()).await;
         assert_eq!(node_1.count(counter), 1, "{bytes:?}");
     }
 }
@@ -324,9 +259,8 @@ async fn an_incomplete_frame_times_out() {
     settings.limits.frame_deadline = Duration::from_millis(60);
     let node_1 = start(settings);
     let identity = node_identity(&ca, 2);
-    let raw_client = raw::dial(node_1.address, 1, raw::config(&identity, PEER, None))
-        .await
-        .unwrap();
+    let raw_client =
+        raw::dial(node_1.address, 1, raw::config(&identity, PEER, None)).await.unwrap();
     let _hello_streams = raw_client.settle(&raw::hello(2, 1)).await.unwrap();
     let mut stream = raw_client.control(&[200, 0, 0, 0]).await.unwrap();
     while stream.write_all(&[1]).await.is_ok() {
@@ -343,16 +277,12 @@ async fn a_long_frame_may_take_longer_than_a_short_one() {
     settings.limits.frame_deadline = Duration::from_millis(60);
     let mut node_1 = start(settings);
     let identity = node_identity(&ca, 2);
-    let raw_client = raw::dial(node_1.address, 1, raw::config(&identity, PEER, None))
-        .await
-        .unwrap();
+    let raw_client =
+        raw::dial(node_1.address, 1, raw::config(&identity, PEER, None)).await.unwrap();
     let _hello_streams = raw_client.settle(&raw::hello(2, 1)).await.unwrap();
     let mut payload = Vec::new();
     let number = 7;
-    let message = Message::Entry {
-        number,
-        payload: vec![1; 64 << 10].into(),
-    };
+    let message = Message::Entry { number, payload: vec![1; 64 << 10].into() };
     message.encode(&mut payload);
     // Prefix the frame with group ID 1.
     payload.insert(0, 1);
@@ -372,16 +302,9 @@ async fn a_connection_without_a_hello_is_closed() {
     settings.limits.handshake_deadline = Duration::from_secs(2);
     let mut node_1 = start(settings);
     let identity = node_identity(&ca, 2);
-    let silent_peer = raw::dial(node_1.address, 1, raw::config(&identity, PEER, None))
-        .await
-        .unwrap();
-    assert_rejected(
-        &ca,
-        &mut node_1,
-        Some(silent_peer),
-        Counter::HandshakeTimeout,
-    )
-    .await;
+    let silent_peer =
+        raw::dial(node_1.address, 1, raw::config(&identity, PEER, None)).await.unwrap();
+    assert_rejected(&ca, &mut node_1, Some(silent_peer), Counter::HandshakeTimeout).await;
 }
 
 /// X7, NW-07: a client that asks for session resumption and early data gets neither.
@@ -397,18 +320,13 @@ async fn no_ticket_is_issued_and_no_early_data_is_taken() {
     let _hello_streams = first_peer.settle(&raw::hello(2, 1)).await.unwrap();
     first_peer.connection.close(0u32.into(), b"");
     let server_name = format!("n1.{CLUSTER}.consensus.invalid");
-    let second_connection = first_peer
-        .endpoint
-        .connect_with(config, node_1.address, &server_name)
-        .unwrap();
+    let second_connection =
+        first_peer.endpoint.connect_with(config, node_1.address, &server_name).unwrap();
     let Err(second_connection) = second_connection.into_0rtt() else {
         panic!("early data with a kept session")
     };
     let second_connection = second_connection.await.unwrap();
-    assert!(
-        second_connection.peer_identity().is_some(),
-        "the second handshake was a full one"
-    );
+    assert!(second_connection.peer_identity().is_some(), "the second handshake was a full one");
 }
 
 /// X8: while many handshakes are in progress, a new connection is accepted after validating its
@@ -466,21 +384,12 @@ async fn a_node_on_an_old_copy_of_its_disk_is_rejected_with_the_reason() {
     let _hello_streams = newest_peer.settle(&raw::hello(2, 5)).await.unwrap();
     node_1.wait_for_connection(2).await;
     newest_peer.connection.close(0u32.into(), b"");
-    until("the newest run has ended", || {
-        node_1.endpoint.connected().is_empty()
-    })
-    .await;
+    until("the newest run has ended", || node_1.endpoint.connected().is_empty()).await;
 
     let old_copy_peer = dial().await.unwrap();
-    let _streams = old_copy_peer
-        .begin(&raw::hello(2, 4).frame())
-        .await
-        .unwrap();
+    let _streams = old_copy_peer.begin(&raw::hello(2, 4).frame()).await.unwrap();
     let close_reason = old_copy_peer.connection.closed().await.to_string();
-    assert!(
-        close_reason.contains("old copy of its data"),
-        "{close_reason}"
-    );
+    assert!(close_reason.contains("old copy of its data"), "{close_reason}");
     assert!(close_reason.contains("boot number is 4, but 5 was connected"));
     assert_eq!(node_1.count(Counter::StaleBoot), 1);
 }
@@ -496,10 +405,7 @@ async fn another_disk_under_a_known_id_is_rejected() {
     let (old_peer, wiped_peer) = (dial().await.unwrap(), dial().await.unwrap());
     let _hello_streams = old_peer.settle(&raw::hello(2, 4)).await.unwrap();
     node_1.wait_for_connection(2).await;
-    let hello = Hello {
-        disk: 77,
-        ..raw::hello(2, 9)
-    };
+    let hello = Hello { disk: 77, ..raw::hello(2, 9) };
     let _streams = wiped_peer.begin(&hello.frame()).await.unwrap();
     wiped_peer.connection.closed().await;
     assert_eq!(node_1.count(Counter::OtherDisk), 1);
@@ -534,10 +440,7 @@ async fn of_two_connections_the_one_of_the_lower_id_stays() {
         node_1.send(2, Message::Beat { number });
         assert_eq!(node_2.receive().await.1, Message::Beat { number });
     }
-    assert!(
-        node_1.unreachable_rx.try_recv().is_err(),
-        "the connection that counts was never lost"
-    );
+    assert!(node_1.unreachable_rx.try_recv().is_err(), "the connection that counts was never lost");
 }
 
 /// The node with the lower ID cannot dial this one, for example because of a firewall.
@@ -552,13 +455,8 @@ fn a_connection_that_only_one_side_can_make_is_replaced_before_it_is_too_old() {
             start(settings)
         };
         let (mut node_1, node_2) = (start_short_lived(1), start_short_lived(2));
-        node_2
-            .endpoint
-            .set_members([(NodeId(1), node_1.address)].into());
-        until("it was replaced twice", || {
-            node_1.count(Counter::PeersConnected) >= 3
-        })
-        .await;
+        node_2.endpoint.set_members([(NodeId(1), node_1.address)].into());
+        until("it was replaced twice", || node_1.count(Counter::PeersConnected) >= 3).await;
         assert!(node_1.unreachable_rx.try_recv().is_err());
     });
 }
@@ -570,9 +468,6 @@ async fn a_client_cannot_change_links() {
     let node_1 = node(&ca, 1, 1);
     node_1.endpoint.serve(Echo, String::new);
     let client = client(&ca, Role::Client, &[&node_1]);
-    let error = client
-        .link(NodeId(1), "isolate", WAIT_LIMIT)
-        .await
-        .unwrap_err();
+    let error = client.link(NodeId(1), "isolate", WAIT_LIMIT).await.unwrap_err();
     assert!(error.to_string().contains("operator"), "{error}");
 }

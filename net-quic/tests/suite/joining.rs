@@ -31,10 +31,7 @@ async fn bootstrap(cluster: &ClusterDir, id: u16) -> ReplicaNode<Raft> {
     settings.limits.snapshot_bytes_per_second = 768 << 10;
     // The state takes longer to arrive than a connection lasts.
     settings.limits.connection_age = Duration::from_secs(3);
-    let limits = Limits {
-        snapshot_bytes: 3 << 20,
-        ..Limits::default()
-    };
+    let limits = Limits { snapshot_bytes: 3 << 20, ..Limits::default() };
     let start_future = node::start_replica(settings, limits, CommandHistory::default());
     start_future.await.unwrap()
 }
@@ -74,11 +71,7 @@ fn a_node_joins_though_the_state_transfer_outlasts_the_step_timeout() {
         let node_4 = join().await.unwrap();
         assert_eq!(node_4.snapshots().received, 1);
         let failed_transfers = initial_members.iter().map(|node| node.snapshots().failed);
-        assert_eq!(
-            failed_transfers.sum::<u64>(),
-            0,
-            "it resumes over the next connection"
-        );
+        assert_eq!(failed_transfers.sum::<u64>(), 0, "it resumes over the next connection");
         drop((initial_members, node_4));
     });
 }
@@ -148,9 +141,7 @@ fn the_group_names_the_new_address_of_a_member_that_has_moved() {
         let (key_file, moved_key_file) = (dir.join("operator.key"), dir.join("away"));
         fs::rename(&key_file, &moved_key_file).unwrap();
         stop(join(addresses[3]).await.unwrap()).await;
-        let running_node = cluster
-            .start::<Raft, _>(node_2, CommandHistory::default())
-            .await;
+        let running_node = cluster.start::<Raft, _>(node_2, CommandHistory::default()).await;
         let running_node = running_node.unwrap();
         assert_eq!(running_node.address(), addresses[3]);
         stop(running_node).await;
@@ -180,10 +171,7 @@ fn an_interrupted_join_resumes_but_never_with_a_blank_disk() {
         let node_4 = NodeId(4);
         let (certificate_file, key_file) = (dir.join("node-4.pem"), dir.join("node-4.key"));
         let identity = ClusterCa::load(dir).unwrap().issue(Role::Node(node_4));
-        identity
-            .unwrap()
-            .save(&certificate_file, &key_file)
-            .unwrap();
+        identity.unwrap().save(&certificate_file, &key_file).unwrap();
         fs::remove_file(&key_file).unwrap();
         let join = |node, address: SocketAddr, timeout| {
             cluster.join::<Raft, _>(node, address, CommandHistory::default(), timeout)
@@ -197,9 +185,7 @@ fn an_interrupted_join_resumes_but_never_with_a_blank_disk() {
         stop(running_node).await;
 
         // From now on it starts like any other node.
-        let running_node = cluster
-            .start::<Raft, _>(node_4, CommandHistory::default())
-            .await;
+        let running_node = cluster.start::<Raft, _>(node_4, CommandHistory::default()).await;
         let running_node = running_node.unwrap();
         assert_eq!(running_node.address(), address);
         stop(running_node).await;
@@ -216,13 +202,8 @@ fn an_interrupted_join_resumes_but_never_with_a_blank_disk() {
             // The failed node releases its port asynchronously.
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
-        let start_result = cluster
-            .start::<Raft, _>(node_4, CommandHistory::default())
-            .await;
-        assert!(
-            matches!(start_result, Err(StartError::Members { .. })),
-            "{start_result:?}"
-        );
+        let start_result = cluster.start::<Raft, _>(node_4, CommandHistory::default()).await;
+        assert!(matches!(start_result, Err(StartError::Members { .. })), "{start_result:?}");
 
         // A node with a new ID replaces one whose disk is lost, even an initial member.
         let operator = cluster.operator().unwrap();
@@ -253,10 +234,7 @@ async fn an_initial_member_with_a_lost_disk_cannot_join_and_gets_no_blank_one() 
         WAIT_LIMIT,
     );
     let start_result = pending_join.await;
-    assert!(
-        matches!(start_result, Err(JoinError::Founder { .. })),
-        "{start_result:?}"
-    );
+    assert!(matches!(start_result, Err(JoinError::Founder { .. })), "{start_result:?}");
     assert!(!cluster.data(node_1).exists());
 }
 
@@ -281,10 +259,7 @@ async fn joining_with_an_unspecified_address_or_port_is_rejected() {
         let pending_join =
             cluster.join::<Raft, _>(node, address, CommandHistory::default(), WAIT_LIMIT);
         let start_result = pending_join.await;
-        assert!(
-            matches!(start_result, Err(JoinError::Address { .. })),
-            "{start_result:?}"
-        );
+        assert!(matches!(start_result, Err(JoinError::Address { .. })), "{start_result:?}");
     }
     assert_eq!(file_count(), file_count_before, "no certificate, no disk");
 }
@@ -307,10 +282,7 @@ fn a_member_with_an_unmounted_disk_keeps_its_membership() {
         fs::rename(&data_dir, dir.join("away")).unwrap();
         symlink(mount_point.join("data-2"), &data_dir).unwrap();
         let start_result = join().await;
-        assert!(
-            matches!(start_result, Err(JoinError::NotMounted { .. })),
-            "{start_result:?}"
-        );
+        assert!(matches!(start_result, Err(JoinError::NotMounted { .. })), "{start_result:?}");
 
         fs::create_dir(&mount_point).unwrap();
         fs::rename(dir.join("away"), mount_point.join("data-2")).unwrap();

@@ -40,9 +40,7 @@ async fn loss_duplication_and_reordering_of_packets_leave_messages_whole() {
     node_2.wait_for_connection(1).await;
     for number in 0..200 {
         let payload = Bytes::from(vec![number as u8; 1000]);
-        node_1
-            .peers
-            .send(NodeId(2), Message::Entry { number, payload });
+        node_1.peers.send(NodeId(2), Message::Entry { number, payload });
         if number % 10 == 9 {
             node_1.peers.flush();
         }
@@ -95,11 +93,7 @@ async fn check_cut_and_heal(ca: &ClusterCa, command: &str) {
     node_1.wait_for_connection(2).await;
     node_2.wait_for_connection(1).await;
     link.command(command).unwrap();
-    assert_eq!(
-        node_1.wait_for_unreachable_peer().await,
-        NodeId(2),
-        "{command}"
-    );
+    assert_eq!(node_1.wait_for_unreachable_peer().await, NodeId(2), "{command}");
     until("node 2 notices", || node_2.endpoint.connected().is_empty()).await;
     node_2.send(1, Message::Beat { number: 1 });
     assert!(node_2.count(Counter::DroppedUnreachable) >= 1);
@@ -107,11 +101,7 @@ async fn check_cut_and_heal(ca: &ClusterCa, command: &str) {
     node_1.wait_for_connection(2).await;
     node_2.wait_for_connection(1).await;
     node_2.send(1, Message::Beat { number: 2 });
-    assert_eq!(
-        node_1.receive().await.1,
-        Message::Beat { number: 2 },
-        "{command}"
-    );
+    assert_eq!(node_1.receive().await.1, Message::Beat { number: 2 }, "{command}");
 }
 
 /// Accepts heartbeats, but blocks forever on the first entry.
@@ -143,33 +133,18 @@ async fn a_peer_that_does_not_read_costs_bounded_memory_and_no_heartbeat() {
     let stuck_endpoint = Endpoint::bind(settings(2)).unwrap();
     let heartbeats_received = Arc::new(AtomicU64::new(0));
     let _peers = stuck_endpoint.peers(GROUP, StuckInbound(Arc::clone(&heartbeats_received)));
-    node_1
-        .endpoint
-        .set_members([(NodeId(2), stuck_endpoint.local_address().unwrap())].into());
+    node_1.endpoint.set_members([(NodeId(2), stuck_endpoint.local_address().unwrap())].into());
     node_1.wait_for_connection(2).await;
     let payload = Bytes::from(vec![1; 64 << 10]);
     for number in 0..200 {
-        node_1.send(
-            2,
-            Message::Entry {
-                number,
-                payload: payload.clone(),
-            },
-        );
+        node_1.send(2, Message::Entry { number, payload: payload.clone() });
         tokio::task::yield_now().await;
     }
-    assert!(
-        node_1.count(Counter::DroppedFull) > 100,
-        "{:?}",
-        node_1.endpoint.stats()
-    );
+    assert!(node_1.count(Counter::DroppedFull) > 100, "{:?}", node_1.endpoint.stats());
     for number in 0..10 {
         node_1.send(2, Message::Beat { number });
     }
-    until("the beats have passed", || {
-        heartbeats_received.load(SeqCst) == 10
-    })
-    .await;
+    until("the beats have passed", || heartbeats_received.load(SeqCst) == 10).await;
 }
 
 /// A follower cannot use anything after a dropped message, so the leader would resend and drop it
@@ -180,10 +155,7 @@ async fn a_burst_of_log_messages_to_a_follower_is_not_dropped() {
     let paxos_options = multipaxos::Options::default();
     for (window_bytes, append_bytes_max) in [
         (raft_config.inflight_bytes_max, raft_config.append_bytes_max),
-        (
-            paxos_options.inflight_bytes_max,
-            paxos_options.append_bytes_max,
-        ),
+        (paxos_options.inflight_bytes_max, paxos_options.append_bytes_max),
     ] {
         let ca = generate_ca();
         let (mut node_1, mut node_2) = (node(&ca, 1, 1), node(&ca, 2, 1));
@@ -194,9 +166,7 @@ async fn a_burst_of_log_messages_to_a_follower_is_not_dropped() {
         // A message is sent while the window is not full, so the last one may exceed it.
         for number in 0..=(window_bytes / append_bytes_max) as u64 {
             let payload = payload.clone();
-            node_1
-                .peers
-                .send(NodeId(2), Message::Entry { number, payload });
+            node_1.peers.send(NodeId(2), Message::Entry { number, payload });
         }
         node_1.peers.flush();
         assert_eq!(node_1.count(Counter::DroppedFull), 0);
@@ -245,14 +215,9 @@ async fn a_message_that_is_in_flight_when_its_connection_is_replaced_arrives_who
     let sender_stats = node_1.endpoint.stats();
     let _peers = node_2.peers(
         GROUP,
-        LaggingInbound {
-            sender_stats,
-            large_entry_count: Arc::clone(&large_entry_count),
-        },
+        LaggingInbound { sender_stats, large_entry_count: Arc::clone(&large_entry_count) },
     );
-    node_1
-        .endpoint
-        .set_members([(NodeId(2), node_2.local_address().unwrap())].into());
+    node_1.endpoint.set_members([(NodeId(2), node_2.local_address().unwrap())].into());
     let mut connection_count = 0;
     until("a long message has arrived", || {
         let current_connection_count = node_1.count(Counter::PeersConnected);
@@ -300,24 +265,9 @@ async fn a_message_beyond_the_peers_limit_is_dropped_before_it_is_sent() {
     let (mut node_1, mut node_2) = (node(&ca, 1, 1), start(settings));
     exchange_addresses(&[&node_1, &node_2]);
     node_1.wait_for_connection(2).await;
-    node_1.send(
-        2,
-        Message::Entry {
-            number: 1,
-            payload: vec![0; 1001].into(),
-        },
-    );
-    node_1.send(
-        2,
-        Message::Entry {
-            number: 2,
-            payload: vec![0; 900].into(),
-        },
-    );
-    assert!(matches!(
-        node_2.receive().await.1,
-        Message::Entry { number: 2, .. }
-    ));
+    node_1.send(2, Message::Entry { number: 1, payload: vec![0; 1001].into() });
+    node_1.send(2, Message::Entry { number: 2, payload: vec![0; 900].into() });
+    assert!(matches!(node_2.receive().await.1, Message::Entry { number: 2, .. }));
     assert_eq!(node_1.count(Counter::DroppedOversize), 1);
 }
 
@@ -344,13 +294,7 @@ fn flow_control_admits_the_bytes_that_a_leader_may_have_in_flight() {
             sent_mebibytes += 1;
             assert!(sent_mebibytes < 24, "a stalled peer takes unbounded memory");
             let payload = vec![1; 1 << 20].into();
-            sender.send(
-                2,
-                Message::Entry {
-                    number: sent_mebibytes,
-                    payload,
-                },
-            );
+            sender.send(2, Message::Entry { number: sent_mebibytes, payload });
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         assert!(sent_mebibytes > 16, "{sent_mebibytes} MiB");

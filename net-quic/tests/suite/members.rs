@@ -24,13 +24,9 @@ async fn a_node_reports_members_that_join_and_its_own_shutdown() {
             membership_rx.changed().await.unwrap();
         }
     };
-    timeout(WAIT_LIMIT, becomes_voter)
-        .await
-        .expect("it hears of node 4");
+    timeout(WAIT_LIMIT, becomes_voter).await.expect("it hears of node 4");
 
     cluster.stop(node_1).await;
     let channel_closed = async { while membership_rx.changed().await.is_ok() {} };
-    timeout(WAIT_LIMIT, channel_closed)
-        .await
-        .expect("it has ended");
+    timeout(WAIT_LIMIT, channel_closed).await.expect("it has ended");
 }

@@ -60,9 +60,7 @@ impl Nodes {
     ) -> Result<ReplicaNode<Raft>, StartError> {
         let mut settings = self.dir.settings(NodeId(id)).unwrap();
         configure(&mut settings);
-        self.dir
-            .start_with(settings, Limits::default(), Sum::default())
-            .await
+        self.dir.start_with(settings, Limits::default(), Sum::default()).await
     }
 
     async fn start(&mut self, id: u16) {
@@ -80,27 +78,15 @@ impl Nodes {
     }
 
     async fn stop(&mut self, id: u16) {
-        self.running_nodes
-            .remove(&id)
-            .unwrap()
-            .shutdown()
-            .await
-            .unwrap();
+        self.running_nodes.remove(&id).unwrap().shutdown().await.unwrap();
     }
 
     /// Commits a command, and waits until all running nodes have applied it.
     async fn commit_command(&self) {
         let client = self.dir.client().unwrap();
         add(&mut client.session(WAIT_LIMIT).await.unwrap(), 1).await;
-        let applied_indexes = || {
-            self.running_nodes
-                .values()
-                .map(|node| node.progress().applied)
-        };
-        until("all have applied it", || {
-            applied_indexes().min() == applied_indexes().max()
-        })
-        .await;
+        let applied_indexes = || self.running_nodes.values().map(|node| node.progress().applied);
+        until("all have applied it", || applied_indexes().min() == applied_indexes().max()).await;
     }
 
     fn copy_node_3_dir(&self) -> PathBuf {
@@ -115,10 +101,7 @@ impl Nodes {
         let error = timeout(WAIT_LIMIT, node.wait()).await.unwrap().unwrap_err();
         assert!(node.readiness().is_err());
         let restart_error = self.start_copy(copy_dir).await.unwrap_err();
-        for later_error in [
-            restart_error,
-            node::check_not_old_copy(copy_dir).unwrap_err(),
-        ] {
+        for later_error in [restart_error, node::check_not_old_copy(copy_dir).unwrap_err()] {
             assert_eq!(later_error.to_string(), error.to_string());
         }
         match error {
@@ -140,10 +123,7 @@ fn an_old_copy_stops_although_its_only_witness_has_restarted() {
         }
         nodes.start(1).await;
         let evidence = nodes.assert_stops_as_old_copy(&copy_dir).await;
-        assert!(
-            evidence.contains("node 1 reports that the disk had written"),
-            "{evidence}"
-        );
+        assert!(evidence.contains("node 1 reports that the disk had written"), "{evidence}");
         nodes.start(3).await;
         nodes.commit_command().await;
     });
@@ -154,9 +134,7 @@ fn a_clone_of_an_idle_node_stops_and_the_original_stays_the_member() {
     in_virtual_time(async {
         let mut nodes = Nodes::new().await;
         sleep(Duration::from_secs(3)).await;
-        let evidence = nodes
-            .assert_stops_as_old_copy(&nodes.copy_node_3_dir())
-            .await;
+        let evidence = nodes.assert_stops_as_old_copy(&nodes.copy_node_3_dir()).await;
         assert!(evidence.contains("still running"), "{evidence}");
         nodes.stop(2).await;
         nodes.commit_command().await;
@@ -171,9 +149,7 @@ fn a_directory_that_is_moved_after_a_stop_is_no_old_copy_but_its_source_becomes_
         let moved_node = nodes.start_copy(&nodes.copy_node_3_dir()).await.unwrap();
         nodes.running_nodes.insert(3, moved_node);
         nodes.commit_command().await;
-        let evidence = nodes
-            .assert_stops_as_old_copy(&nodes.dir.data(NodeId(3)))
-            .await;
+        let evidence = nodes.assert_stops_as_old_copy(&nodes.dir.data(NodeId(3))).await;
         assert!(evidence.contains("lacks that start"), "{evidence}");
         nodes.commit_command().await;
     });
@@ -230,10 +206,9 @@ fn a_damaged_lineage_is_reported_and_an_older_log_beside_an_intact_one_is_an_old
         let current_lineage = fs::read(nodes.dir.data(NodeId(3)).join("lineage")).unwrap();
         let mut damaged_lineage = current_lineage.clone();
         damaged_lineage[5] ^= 1;
-        for (lineage, expected_text) in [
-            (damaged_lineage, "it is damaged"),
-            (current_lineage, "is an old copy"),
-        ] {
+        for (lineage, expected_text) in
+            [(damaged_lineage, "it is damaged"), (current_lineage, "is an old copy")]
+        {
             fs::write(copy_dir.join("lineage"), lineage).unwrap();
             let error = net_quic::explain(&nodes.start_copy(&copy_dir).await.unwrap_err());
             assert!(error.contains(expected_text), "{error}");
@@ -278,9 +253,7 @@ fn a_group_that_is_removed_reclaimed_and_added_again_raises_no_alarm() {
         let data_dir = hosts.data_dir(3);
         let has_records = || {
             let segments = wal::inspect(&data_dir).unwrap().segments;
-            segments
-                .iter()
-                .any(|segment| segment.records.contains_key(&removed_group))
+            segments.iter().any(|segment| segment.records.contains_key(&removed_group))
         };
         until("node 3 has records", has_records).await;
         hosts.hosts[&3].remove(removed_group).await.unwrap();

@@ -25,8 +25,5 @@ async fn the_state_of_a_node_can_be_read_when_the_others_are_gone() {
 
     cluster.stop(NodeId(2)).await;
     cluster.stop(NodeId(3)).await;
-    assert_eq!(
-        node_1_state.read_stale(|history| history.0.clone()),
-        ["kept"]
-    );
+    assert_eq!(node_1_state.read_stale(|history| history.0.clone()), ["kept"]);
 }

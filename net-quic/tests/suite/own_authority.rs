@@ -24,19 +24,15 @@ struct ExternalCa {
 
 impl ExternalCa {
     fn new() -> Self {
-        let [
-            (root_params, root_key),
-            (intermediate_params, intermediate_key),
-        ] = ["root", "intermediate"].map(|name| {
-            let mut params = CertificateParams::default();
-            params.distinguished_name.push(DnType::CommonName, name);
-            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-            (params, KeyPair::generate().unwrap())
-        });
-        let intermediate_certificate = intermediate_params.signed_by(
-            &intermediate_key,
-            &Issuer::from_params(&root_params, &root_key),
-        );
+        let [(root_params, root_key), (intermediate_params, intermediate_key)] =
+            ["root", "intermediate"].map(|name| {
+                let mut params = CertificateParams::default();
+                params.distinguished_name.push(DnType::CommonName, name);
+                params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+                (params, KeyPair::generate().unwrap())
+            });
+        let intermediate_certificate = intermediate_params
+            .signed_by(&intermediate_key, &Issuer::from_params(&root_params, &root_key));
         Self {
             root_pem: root_params.self_signed(&root_key).unwrap().pem(),
             intermediate_pem: intermediate_certificate.unwrap().pem(),
@@ -66,10 +62,7 @@ impl ExternalCa {
 
 /// The URI and DNS name of a node in `cluster`.
 fn subject_alt_names(node: NodeId, cluster: &str) -> (String, String) {
-    (
-        format!("consensus://{cluster}/node/{node}"),
-        format!("n{node}.{cluster}.consensus.invalid"),
-    )
+    (format!("consensus://{cluster}/node/{node}"), format!("n{node}.{cluster}.consensus.invalid"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

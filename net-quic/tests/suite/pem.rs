@@ -36,11 +36,7 @@ impl Credentials {
         let new_ca_pem = save_as_pem(&ClusterCa::generate(CLUSTER).unwrap());
         let authority = ClusterCa::generate(CLUSTER).unwrap();
         let old_ca_pem = save_as_pem(&authority);
-        let credentials = Self {
-            dir,
-            old_ca_pem,
-            new_ca_pem,
-        };
+        let credentials = Self { dir, old_ca_pem, new_ca_pem };
         credentials.save(&authority.issue(NODE).unwrap());
         credentials
     }
@@ -69,32 +65,14 @@ fn valid_encodings(first_block: &str, second_block: &str) -> Vec<(&'static str, 
     };
     vec![
         ("plain", both_blocks.clone().into()),
-        (
-            "no line end between",
-            format!("{}{second_block}", first_block.trim_end()).into(),
-        ),
-        (
-            "a byte order mark first",
-            format!("\u{feff}{both_blocks}").into(),
-        ),
-        (
-            "a byte order mark between",
-            format!("{first_block}\u{feff}{second_block}").into(),
-        ),
+        ("no line end between", format!("{}{second_block}", first_block.trim_end()).into()),
+        ("a byte order mark first", format!("\u{feff}{both_blocks}").into()),
+        ("a byte order mark between", format!("{first_block}\u{feff}{second_block}").into()),
         ("old Mac line ends", both_blocks.replace('\n', "\r").into()),
-        (
-            "Windows line ends",
-            both_blocks.replace('\n', "\r\n").into(),
-        ),
+        ("Windows line ends", both_blocks.replace('\n', "\r\n").into()),
         ("empty lines", both_blocks.replace('\n', "\n\n").into()),
-        (
-            "indented",
-            format!("{first_block}  {}", second_block.replace('\n', "\n  ")).into(),
-        ),
-        (
-            "blanks at the ends of lines",
-            both_blocks.replace('\n', "  \n").into(),
-        ),
+        ("indented", format!("{first_block}  {}", second_block.replace('\n', "\n  ")).into()),
+        ("blanks at the ends of lines", both_blocks.replace('\n', "  \n").into()),
         (
             "remarks",
             format!("old: until May\n{first_block}\n# ---- new ----\n{second_block}").into(),
@@ -109,10 +87,7 @@ fn damaged_encodings(first_block: &str, second_block: &str) -> Vec<(&'static str
     let begin_line = second_block.lines().next().unwrap();
     let second_block_lines: Vec<_> = second_block.lines().collect();
     vec![
-        (
-            "cut short",
-            format!("{first_block}{}", &second_block[..second_block.len() / 2]),
-        ),
+        ("cut short", format!("{first_block}{}", &second_block[..second_block.len() / 2])),
         (
             "cut inside the first",
             format!("{}{second_block}", &first_block[..first_block.len() / 2]),
@@ -130,21 +105,12 @@ fn damaged_encodings(first_block: &str, second_block: &str) -> Vec<(&'static str
         ),
         (
             "a misspelt first line",
-            format!(
-                "{first_block}{}",
-                second_block.replacen("-----BEGIN", "----BEGIN", 1)
-            ),
+            format!("{first_block}{}", second_block.replacen("-----BEGIN", "----BEGIN", 1)),
         ),
-        (
-            "a letter lost",
-            format!("{first_block}{}", second_block.replacen("MI", "M", 1)),
-        ),
+        ("a letter lost", format!("{first_block}{}", second_block.replacen("MI", "M", 1))),
         (
             "another kind",
-            format!(
-                "{first_block}{}",
-                second_block.replace(&begin_line[11..], "PKCS7-----")
-            ),
+            format!("{first_block}{}", second_block.replace(&begin_line[11..], "PKCS7-----")),
         ),
     ]
 }
@@ -154,9 +120,7 @@ fn a_bundle_of_two_cas_is_read_completely_or_rejected() {
     let credentials = Credentials::new();
     for (case, bytes) in valid_encodings(&credentials.old_ca_pem, &credentials.new_ca_pem) {
         fs::write(credentials.file("ca.pem"), bytes).unwrap();
-        let loaded_identity = credentials
-            .load()
-            .unwrap_or_else(|error| panic!("{case}: {error}"));
+        let loaded_identity = credentials.load().unwrap_or_else(|error| panic!("{case}: {error}"));
         assert_eq!(loaded_identity.trust().len(), 2, "{case}");
     }
     for (case, text) in damaged_encodings(&credentials.old_ca_pem, &credentials.new_ca_pem) {
@@ -215,11 +179,7 @@ fn a_certificate_and_its_key_are_read_as_editors_save_them() {
         ] {
             fs::write(credentials.file(name), bytes).unwrap();
             let load_result = credentials.load();
-            assert!(
-                load_result.is_ok(),
-                "{name}, {case}: {}",
-                load_result.unwrap_err()
-            );
+            assert!(load_result.is_ok(), "{name}, {case}: {}", load_result.unwrap_err());
         }
         fs::write(credentials.file(name), &text[..text.len() / 2]).unwrap();
         let error = credentials.load().unwrap_err().to_string();
@@ -261,11 +221,7 @@ async fn keys_are_read_in_every_form_that_openssl_writes() {
         let saved_files = (credentials.file("node.pem"), credentials.file("node.key"));
         let reloaded_identity =
             Identity::load(&saved_files.0, &saved_files.1, &openssl_fixture("ca.pem"));
-        assert_eq!(
-            reloaded_identity.unwrap().key(),
-            identity.key(),
-            "{key_format}"
-        );
+        assert_eq!(reloaded_identity.unwrap().key(), identity.key(), "{key_format}");
         let bind_result = Endpoint::bind(EndpointConfig {
             node: NodeId(3),
             boot: Default::default(),
@@ -277,21 +233,14 @@ async fn keys_are_read_in_every_form_that_openssl_writes() {
             limits: Limits::default(),
             link: None,
         });
-        assert!(
-            bind_result.is_ok(),
-            "{key_format}: {}",
-            bind_result.unwrap_err()
-        );
+        assert!(bind_result.is_ok(), "{key_format}: {}", bind_result.unwrap_err());
     }
     for key_format in ["encrypted", "encrypted-sec1"] {
         let error =
             load_openssl(&credentials, "sec1.pem", &format!("{key_format}.key")).unwrap_err();
         let error = error.to_string();
         assert!(error.contains(&format!("{key_format}.key")), "{error}");
-        assert!(
-            error.contains("encrypted") && error.contains("openssl pkey"),
-            "{error}"
-        );
+        assert!(error.contains("encrypted") && error.contains("openssl pkey"), "{error}");
     }
 }
 
@@ -325,18 +274,11 @@ fn a_certificate_that_no_peer_would_accept_is_rejected_with_its_file_and_dates()
         (now - 2 * HOUR, now - HOUR, " UTC: issue another"),
         (now + HOUR, now + 2 * HOUR, " UTC: set the clock"),
     ] {
-        credentials.save(
-            &authority
-                .issue_between(NODE, valid_from, valid_until)
-                .unwrap(),
-        );
+        credentials.save(&authority.issue_between(NODE, valid_from, valid_until).unwrap());
         let error = credentials.load().unwrap_err();
         assert!(matches!(error, NetError::NotValidNow { .. }), "{error}");
         let error = error.to_string();
-        assert!(
-            error.contains("node.pem") && error.contains(expected_text),
-            "{error}"
-        );
+        assert!(error.contains("node.pem") && error.contains(expected_text), "{error}");
         assert!(error.contains("valid from 20"), "{error}");
     }
     let foreign_ca = ClusterCa::generate(ClusterId(8)).unwrap();
@@ -344,10 +286,7 @@ fn a_certificate_that_no_peer_would_accept_is_rejected_with_its_file_and_dates()
     let error = credentials.load().unwrap_err();
     assert!(matches!(error, NetError::Unsigned { .. }), "{error}");
     let error = error.to_string();
-    assert!(
-        error.contains("node.pem") && error.contains("ca.pem"),
-        "{error}"
-    );
+    assert!(error.contains("node.pem") && error.contains("ca.pem"), "{error}");
 
     credentials.save(&authority.issue(NODE).unwrap());
     let key = fs::read(credentials.file("node.key")).unwrap();
@@ -363,11 +302,8 @@ fn a_certificate_without_a_cluster_name_is_rejected_with_its_file_and_the_remedy
     let credentials = Credentials::new();
     let foreign_certificate = rcgen::generate_simple_self_signed(["node-3".to_owned()]).unwrap();
     fs::write(credentials.file("node.pem"), foreign_certificate.cert.pem()).unwrap();
-    fs::write(
-        credentials.file("node.key"),
-        foreign_certificate.signing_key.serialize_pem(),
-    )
-    .unwrap();
+    fs::write(credentials.file("node.key"), foreign_certificate.signing_key.serialize_pem())
+        .unwrap();
     let error = credentials.load().unwrap_err();
     assert!(matches!(error, NetError::NotOurs(_)), "{error}");
     let error = error.to_string();
@@ -415,19 +351,11 @@ fn an_authority_whose_key_is_lost_is_replaced_for_the_same_cluster() {
 
     let current_ca = ClusterCa::load(credentials.dir.path()).unwrap();
     let (certificate_file, key_file) = (credentials.file("node.pem"), credentials.file("node.key"));
-    current_ca
-        .renew(&certificate_file, &key_file, 90 * DAY)
-        .unwrap();
+    current_ca.renew(&certificate_file, &key_file, 90 * DAY).unwrap();
     current_ca.save(credentials.dir.path()).unwrap();
     let renewed_identity = credentials.load().unwrap();
     assert!(new_ca.has_issued(&renewed_identity.chain()[0]));
-    assert_eq!(
-        (
-            renewed_identity.name().cluster,
-            renewed_identity.trust().len()
-        ),
-        (CLUSTER, 1)
-    );
+    assert_eq!((renewed_identity.name().cluster, renewed_identity.trust().len()), (CLUSTER, 1));
 }
 
 /// Nodes may already trust the new CA, so generating another would not replace its key.
@@ -445,9 +373,7 @@ fn a_new_authority_stays_when_its_key_cannot_be_read() {
 
     fs::remove_file(&key_file).unwrap();
     symlink("unmounted/ca.key", &key_file).unwrap();
-    let error = ClusterCa::replace(credentials.dir.path())
-        .unwrap_err()
-        .to_string();
+    let error = ClusterCa::replace(credentials.dir.path()).unwrap_err().to_string();
     assert!(error.contains("mount its disk"), "{error}");
     assert!(key_file.is_symlink() && fs::read(&ca_file).unwrap() == contents_before[0]);
 }
@@ -460,13 +386,8 @@ fn a_revoked_key_gets_no_new_certificate() {
     let (certificate_file, key_file) = (credentials.file("node.pem"), credentials.file("node.key"));
     let assert_rejected = || {
         let certificate_before = fs::read(&certificate_file).unwrap();
-        let error = authority
-            .renew(&certificate_file, &key_file, DAY)
-            .unwrap_err();
-        assert!(
-            matches!(error, NetError::UnusableCertificate { .. }),
-            "{error}"
-        );
+        let error = authority.renew(&certificate_file, &key_file, DAY).unwrap_err();
+        assert!(matches!(error, NetError::UnusableCertificate { .. }), "{error}");
         assert_eq!(fs::read(&certificate_file).unwrap(), certificate_before);
     };
     credentials.save(&leaked_identity);
@@ -478,9 +399,7 @@ fn a_revoked_key_gets_no_new_certificate() {
     // `certs --replace` was interrupted before it wrote the new key.
     crl_text.push_str(&fs::read_to_string(&certificate_file).unwrap());
     fs::write(credentials.file("revoked.pem"), &crl_text).unwrap();
-    new_identity
-        .save(&certificate_file, &credentials.file("lost.key"))
-        .unwrap();
+    new_identity.save(&certificate_file, &credentials.file("lost.key")).unwrap();
     assert_rejected();
 
     credentials.save(&new_identity);
@@ -493,15 +412,11 @@ fn a_certificate_is_renewed_for_the_key_that_its_holder_has() {
     let credentials = Credentials::new();
     let authority = ClusterCa::load(credentials.dir.path()).unwrap();
     let now = SystemTime::now();
-    let expired_identity = authority
-        .issue_between(NODE, now - 9 * DAY, now - DAY)
-        .unwrap();
+    let expired_identity = authority.issue_between(NODE, now - 9 * DAY, now - DAY).unwrap();
     credentials.save(&expired_identity);
     assert!(credentials.load().is_err());
     let (certificate_file, key_file) = (credentials.file("node.pem"), credentials.file("node.key"));
-    let certificate_info = authority
-        .renew(&certificate_file, &key_file, 9 * DAY)
-        .unwrap();
+    let certificate_info = authority.renew(&certificate_file, &key_file, 9 * DAY).unwrap();
     assert!(certificate_info.not_after > now + 8 * DAY);
     let renewed_identity = credentials.load().unwrap();
     assert_eq!(
@@ -510,9 +425,7 @@ fn a_certificate_is_renewed_for_the_key_that_its_holder_has() {
     );
 
     let foreign_ca = ClusterCa::generate(ClusterId(8)).unwrap();
-    let error = foreign_ca
-        .renew(&certificate_file, &key_file, DAY)
-        .unwrap_err();
+    let error = foreign_ca.renew(&certificate_file, &key_file, DAY).unwrap_err();
     assert!(matches!(error, NetError::WrongIdentity { .. }), "{error}");
 }
 
@@ -524,27 +437,18 @@ fn a_certificate_in_one_file_with_its_key_and_others_is_renewed_and_replaced_the
         (credentials.file("node.pem"), credentials.file("node.key"));
     let [certificate, key] =
         [&certificate_file, &key_symlink].map(|file| fs::read_to_string(file).unwrap());
-    fs::write(
-        &certificate_file,
-        format!("{key}{certificate}{}", credentials.new_ca_pem),
-    )
-    .unwrap();
+    fs::write(&certificate_file, format!("{key}{certificate}{}", credentials.new_ca_pem)).unwrap();
     fs::set_permissions(&certificate_file, fs::Permissions::from_mode(0o600)).unwrap();
     fs::remove_file(&key_symlink).unwrap();
     symlink("node.pem", &key_symlink).unwrap();
     let original_identity = credentials.load().unwrap();
     assert_eq!(original_identity.chain().len(), 2);
 
-    authority
-        .renew(&certificate_file, &key_symlink, 90 * DAY)
-        .unwrap();
+    authority.renew(&certificate_file, &key_symlink, 90 * DAY).unwrap();
     let renewed_identity = credentials.load().unwrap();
     assert_eq!(renewed_identity.key(), original_identity.key());
     assert_ne!(renewed_identity.chain()[0], original_identity.chain()[0]);
-    assert_eq!(
-        renewed_identity.chain()[1..],
-        original_identity.chain()[1..]
-    );
+    assert_eq!(renewed_identity.chain()[1..], original_identity.chain()[1..]);
 
     // Simulate `cargo xtask certs DIR --replace NAME`.
     let new_identity = authority.issue(NODE).unwrap();
@@ -580,9 +484,7 @@ fn a_renewed_file_has_the_owner_and_the_mode_of_the_old_one() {
         })
     };
     let permissions_before = permissions();
-    authority
-        .renew(&certificate_file, &key_file, 90 * DAY)
-        .unwrap();
+    authority.renew(&certificate_file, &key_file, 90 * DAY).unwrap();
     assert_eq!(permissions(), permissions_before);
     credentials.save(&authority.issue(NODE).unwrap());
     assert_eq!(permissions()[1], permissions_before[1]);
@@ -596,11 +498,7 @@ fn renewal_keeps_the_original_not_before_date() {
     let authority = ClusterCa::load(credentials.dir.path()).unwrap();
     let now = SystemTime::now();
     let (valid_from, valid_until) = (now - 60 * DAY, now + 29 * DAY);
-    credentials.save(
-        &authority
-            .issue_between(NODE, valid_from, valid_until)
-            .unwrap(),
-    );
+    credentials.save(&authority.issue_between(NODE, valid_from, valid_until).unwrap());
     let not_before = || {
         let identity = credentials.load().unwrap();
         let (_, parsed_certificate) = X509Certificate::from_der(&identity.chain()[0]).unwrap();
@@ -608,9 +506,7 @@ fn renewal_keeps_the_original_not_before_date() {
     };
     let original_not_before = not_before();
     let (certificate_file, key_file) = (credentials.file("node.pem"), credentials.file("node.key"));
-    let certificate_info = authority
-        .renew(&certificate_file, &key_file, 90 * DAY)
-        .unwrap();
+    let certificate_info = authority.renew(&certificate_file, &key_file, 90 * DAY).unwrap();
     assert!(certificate_info.not_after > valid_until + 50 * DAY);
     assert_eq!(not_before(), original_not_before);
 }
@@ -624,9 +520,7 @@ fn a_clock_that_is_behind_renews_nothing() {
     let (certificate_file, key_file) = (credentials.file("node.pem"), credentials.file("node.key"));
     let assert_renewal_is_rejected = || {
         let certificate_before = fs::read(&certificate_file).unwrap();
-        let error = authority
-            .renew(&certificate_file, &key_file, 90 * DAY)
-            .unwrap_err();
+        let error = authority.renew(&certificate_file, &key_file, 90 * DAY).unwrap_err();
         assert!(matches!(error, NetError::ClockBehind { .. }), "{error}");
         assert!(error.to_string().contains("set the clock"), "{error}");
         assert_eq!(fs::read(&certificate_file).unwrap(), certificate_before);
@@ -644,9 +538,7 @@ fn a_clock_that_is_behind_renews_nothing() {
     assert_renewal_is_rejected();
     // Some clock skew between machines is tolerated.
     dir.set_modified(now + DAY / 24).unwrap();
-    authority
-        .renew(&certificate_file, &key_file, 90 * DAY)
-        .unwrap();
+    authority.renew(&certificate_file, &key_file, 90 * DAY).unwrap();
 }
 
 #[test]
@@ -656,18 +548,10 @@ fn a_cluster_directory_renews_its_own_certificates() {
     let cluster = ClusterDir::open_or_create(&dir, &["127.0.0.1:1".parse().unwrap()]).unwrap();
     let authority = ClusterCa::load(&dir).unwrap();
     let now = SystemTime::now();
-    let expired_identity = authority
-        .issue_between(Role::Client, now - 9 * DAY, now - DAY)
-        .unwrap();
-    expired_identity
-        .save(&dir.join("client.pem"), &dir.join("client.key"))
-        .unwrap();
+    let expired_identity = authority.issue_between(Role::Client, now - 9 * DAY, now - DAY).unwrap();
+    expired_identity.save(&dir.join("client.pem"), &dir.join("client.key")).unwrap();
     let renewed_identity = cluster.identity(Role::Client).unwrap();
     assert!(renewed_identity.name().not_after > now + 80 * DAY);
     let reloaded_identity = cluster.identity(Role::Client).unwrap();
-    assert_eq!(
-        reloaded_identity.chain(),
-        renewed_identity.chain(),
-        "there is time"
-    );
+    assert_eq!(reloaded_identity.chain(), renewed_identity.chain(), "there is time");
 }

@@ -39,37 +39,19 @@ impl GrownCluster {
         let dir = ClusterDir::open_or_create(&cluster_path, &[world.address(NODE_1)]).unwrap();
         let joining_nodes = [2, 3].map(NodeId).map(|id| (id, world.address(id)));
         let dir = dir.with_contacts(joining_nodes);
-        let operator = dir
-            .operator()
-            .unwrap()
-            .group(hosted_group.unwrap_or_default());
-        let cluster = Self {
-            world,
-            dir,
-            hosted_group,
-            operator,
-        };
+        let operator = dir.operator().unwrap().group(hosted_group.unwrap_or_default());
+        let cluster = Self { world, dir, hosted_group, operator };
         cluster.install(NODE_1, false);
         cluster.write().await;
         let backup_file = cluster_path.join("backup");
-        cluster
-            .operator
-            .backup(&backup_file, &Default::default())
-            .await
-            .unwrap();
+        cluster.operator.backup(&backup_file, &Default::default()).await.unwrap();
         for (id, address) in joining_nodes {
             let file = |extension| cluster_path.join(format!("node-{id}.{extension}"));
-            let identity = ClusterCa::load(&cluster_path)
-                .unwrap()
-                .issue(Role::Node(id));
+            let identity = ClusterCa::load(&cluster_path).unwrap().issue(Role::Node(id));
             identity.unwrap().save(&file("pem"), &file("key")).unwrap();
             let disk = cluster.format(id);
             cluster.install(id, true);
-            assert!(
-                cluster
-                    .ensure(Change::AddVoter(member(id, disk, address)))
-                    .await
-            );
+            assert!(cluster.ensure(Change::AddVoter(member(id, disk, address))).await);
         }
         cluster.write().await;
         cluster
@@ -87,9 +69,7 @@ impl GrownCluster {
                 if is_joining.take() {
                     settings.joins = Joins::New;
                 }
-                let mut node = dir
-                    .start_with(settings, limits, KeyValue::default())
-                    .await?;
+                let mut node = dir.start_with(settings, limits, KeyValue::default()).await?;
                 return Ok(node.wait().await?);
             };
             let mut settings = dir.host_settings(id)?;
@@ -97,9 +77,7 @@ impl GrownCluster {
             let host = dir.start_host(settings).await?;
             let mut settings = ReplicaSettings::<Raft>::new(group, [NODE_1]);
             settings.joins = is_joining.take();
-            let mut replica = host
-                .start_replica(settings, limits, KeyValue::default())
-                .await?;
+            let mut replica = host.start_replica(settings, limits, KeyValue::default()).await?;
             Ok(replica.wait().await?)
         });
     }
@@ -116,11 +94,7 @@ impl GrownCluster {
 
     async fn ensure(&self, change: Change) -> bool {
         let options = ChangeOptions::default();
-        self.operator
-            .ensure(&change, &options)
-            .await
-            .unwrap()
-            .is_new
+        self.operator.ensure(&change, &options).await.unwrap().is_new
     }
 
     async fn lose_disk(&self) {
@@ -131,18 +105,13 @@ impl GrownCluster {
     /// Returns the disk with which node 1 votes afterwards.
     async fn rejoin(&self) -> DiskId {
         self.world.crash(NODE_1).await;
-        let (protocol, options) = (
-            Default::default(),
-            ChangeOptions::default().with_groups(self.hosted_group),
-        );
+        let (protocol, options) =
+            (Default::default(), ChangeOptions::default().with_groups(self.hosted_group));
         let start = async {
             self.world.start(NODE_1);
             Ok(())
         };
-        self.dir
-            .rejoin::<Raft, _>(NODE_1, &protocol, &options, start)
-            .await
-            .unwrap();
+        self.dir.rejoin::<Raft, _>(NODE_1, &protocol, &options, start).await.unwrap();
         self.disk_id()
     }
 
@@ -157,26 +126,13 @@ impl GrownCluster {
         };
         let files = fs::read_dir(self.dir.data(NODE_1).join(dir)).ok()?;
         let mut files = files.map(|file| file.unwrap().path());
-        files.find(|file| {
-            file.extension()
-                .is_some_and(|extension| extension == "snapshot")
-        })
+        files.find(|file| file.extension().is_some_and(|extension| extension == "snapshot"))
     }
 
     /// Whether node 1 opens a session.
     async fn is_serving(&self) -> bool {
-        let client = self
-            .dir
-            .client()
-            .unwrap()
-            .group(self.hosted_group.unwrap_or_default());
-        let call = client.call_at(
-            NODE_1,
-            ClientId(7),
-            Sequence(0),
-            Default::default(),
-            TIMEOUT,
-        );
+        let client = self.dir.client().unwrap().group(self.hosted_group.unwrap_or_default());
+        let call = client.call_at(NODE_1, ClientId(7), Sequence(0), Default::default(), TIMEOUT);
         matches!(call.await.unwrap(), Answer::Done(_))
     }
 }
@@ -184,61 +140,48 @@ impl GrownCluster {
 #[test]
 fn a_readmitted_initial_member_does_not_lead_alone_from_an_old_snapshot() {
     let check_serves = |hosted_group, bug| {
-        Simulation::new(1)
-            .with_planted_bug(bug)
-            .check(async move |world| {
-                let cluster = GrownCluster::start(world.clone(), hosted_group).await;
-                cluster.lose_disk().await;
-                let isolate_after_snapshot = async {
-                    while cluster.snapshot_file().is_none() {
-                        sleep(Duration::from_millis(1)).await;
-                    }
-                    world.inject(&Fault::Isolate(Target::Node(NODE_1)));
-                    sleep(Duration::from_secs(2)).await;
-                };
-                tokio::select! {
-                    _ = cluster.rejoin() => panic!("the node was not cut off"),
-                    () = isolate_after_snapshot => cluster.is_serving().await,
+        Simulation::new(1).with_planted_bug(bug).check(async move |world| {
+            let cluster = GrownCluster::start(world.clone(), hosted_group).await;
+            cluster.lose_disk().await;
+            let isolate_after_snapshot = async {
+                while cluster.snapshot_file().is_none() {
+                    sleep(Duration::from_millis(1)).await;
                 }
-            })
+                world.inject(&Fault::Isolate(Target::Node(NODE_1)));
+                sleep(Duration::from_secs(2)).await;
+            };
+            tokio::select! {
+                _ = cluster.rejoin() => panic!("the node was not cut off"),
+                () = isolate_after_snapshot => cluster.is_serving().await,
+            }
+        })
     };
-    assert!(check_serves(
-        HOSTED_GROUP_CASES[1],
-        Some(NodeBug::UnnamedGroupZero)
-    ));
-    assert_eq!(
-        HOSTED_GROUP_CASES.map(|hosted_group| check_serves(hosted_group, None)),
-        [false; 3]
-    );
+    assert!(check_serves(HOSTED_GROUP_CASES[1], Some(NodeBug::UnnamedGroupZero)));
+    assert_eq!(HOSTED_GROUP_CASES.map(|hosted_group| check_serves(hosted_group, None)), [false; 3]);
 }
 
 #[test]
 fn a_blank_initial_member_does_not_serve_beside_later_members() {
     let check_serves = |hosted_group, bug| {
-        Simulation::new(1)
-            .with_planted_bug(bug)
-            .check(async move |world| {
-                let cluster = GrownCluster::start(world.clone(), hosted_group).await;
-                cluster.lose_disk().await;
-                let blank_disk = cluster.format(NODE_1);
-                world.start(NODE_1);
-                sleep(Duration::from_secs(12)).await;
-                let serves_at_first = cluster.is_serving().await;
-                world.crash(NODE_1).await;
-                world.inject(&Fault::Deaf(Target::Node(NodeId(2))));
-                world.inject(&Fault::Deaf(Target::Node(NodeId(3))));
-                world.start(NODE_1);
-                sleep(Duration::from_secs(1)).await;
-                let serves_after_restart = cluster.is_serving().await;
-                world.heal();
-                assert_ne!(cluster.rejoin().await, blank_disk);
-                (serves_at_first, serves_after_restart)
-            })
+        Simulation::new(1).with_planted_bug(bug).check(async move |world| {
+            let cluster = GrownCluster::start(world.clone(), hosted_group).await;
+            cluster.lose_disk().await;
+            let blank_disk = cluster.format(NODE_1);
+            world.start(NODE_1);
+            sleep(Duration::from_secs(12)).await;
+            let serves_at_first = cluster.is_serving().await;
+            world.crash(NODE_1).await;
+            world.inject(&Fault::Deaf(Target::Node(NodeId(2))));
+            world.inject(&Fault::Deaf(Target::Node(NodeId(3))));
+            world.start(NODE_1);
+            sleep(Duration::from_secs(1)).await;
+            let serves_after_restart = cluster.is_serving().await;
+            world.heal();
+            assert_ne!(cluster.rejoin().await, blank_disk);
+            (serves_at_first, serves_after_restart)
+        })
     };
-    assert_eq!(
-        check_serves(None, Some(NodeBug::SecondBootstrap)),
-        (true, true)
-    );
+    assert_eq!(check_serves(None, Some(NodeBug::SecondBootstrap)), (true, true));
     assert_eq!(
         HOSTED_GROUP_CASES.map(|hosted_group| check_serves(hosted_group, None)),
         [(false, false); 3]
@@ -284,10 +227,7 @@ fn a_change_that_is_already_made_succeeds() {
             assert!(!cluster.ensure(make_change(new_member.clone())).await);
         }
         let add_with_other_disk = Change::Add(member(id, DiskId(7), world.address(id)));
-        let result = cluster
-            .operator
-            .ensure(&add_with_other_disk, &Default::default())
-            .await;
+        let result = cluster.operator.ensure(&add_with_other_disk, &Default::default()).await;
         assert_eq!(result.unwrap_err().obstacle, Some(Obstacle::IdInUse(id)));
         assert!(cluster.ensure(Change::Remove(id)).await);
         assert!(!cluster.ensure(Change::Remove(id)).await);

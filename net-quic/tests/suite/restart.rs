@@ -19,10 +19,8 @@ fn a_peer_learns_of_a_restart_immediately() {
     };
     let first_boot_runtime = tokio::runtime::Runtime::new().unwrap();
     let second_boot_runtime = tokio::runtime::Runtime::new().unwrap();
-    let observer_runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
+    let observer_runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
 
     let mut node_1 = observer_runtime.block_on(async { start(settings(1, 1)) });
     let first_boot_config = settings(2, 1);
@@ -49,16 +47,10 @@ fn a_peer_learns_of_a_restart_immediately() {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         });
-        assert!(
-            detection.await.is_ok(),
-            "the old connection is still believed in"
-        );
+        assert!(detection.await.is_ok(), "the old connection is still believed in");
         node_1.wait_for_connection(2).await;
         node_1.send(2, Message::Beat { number: 2 });
-        assert_eq!(
-            node_2.receive().await,
-            (NodeId(1), Message::Beat { number: 2 })
-        );
+        assert_eq!(node_2.receive().await, (NodeId(1), Message::Beat { number: 2 }));
     });
 }
 
@@ -72,10 +64,7 @@ async fn a_restart_is_reported_after_the_loss_too() {
         exchange_addresses(&[&node_1, &node_2]);
         node_1.wait_for_connection(2).await;
         if boot == 1 {
-            assert!(
-                node_1.unreachable_rx.try_recv().is_err(),
-                "it was never there before"
-            );
+            assert!(node_1.unreachable_rx.try_recv().is_err(), "it was never there before");
             node_2.endpoint.close().await;
         }
         assert_eq!(node_1.wait_for_unreachable_peer().await, NodeId(2));

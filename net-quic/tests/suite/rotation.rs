@@ -24,9 +24,7 @@ async fn a_connection_closes_when_its_certificate_expires() {
     let ca = generate_ca();
     let now = SystemTime::now();
     let expires_at = now + SHORT_LIFETIME;
-    let identity = ca
-        .issue_between(Role::Node(NodeId(2)), now - HOUR, expires_at)
-        .unwrap();
+    let identity = ca.issue_between(Role::Node(NodeId(2)), now - HOUR, expires_at).unwrap();
     let (mut node_1, node_2) = (node(&ca, 1, 1), start(config(identity, 2, 1)));
     exchange_addresses(&[&node_1, &node_2]);
     node_1.wait_for_connection(2).await;
@@ -72,24 +70,17 @@ fn a_client_continues_with_another_certificate_when_its_first_one_expires() {
         node_1.endpoint.serve(Echo, String::new);
         let now = wall_clock();
         let expires_at = now + SHORT_LIFETIME;
-        let short_lived_identity = ca
-            .issue_between(Role::Client, now - HOUR, expires_at)
-            .unwrap();
+        let short_lived_identity = ca.issue_between(Role::Client, now - HOUR, expires_at).unwrap();
         let addresses = [(NodeId(1), node_1.address)].into();
         let client =
             Client::connect(addresses, &short_lived_identity, Limits::default(), None).unwrap();
         let call = async || {
             let body = Bytes::from_static(b"body");
-            let response = client
-                .call(ClientId(1), Sequence(1), body, WAIT_LIMIT)
-                .await;
+            let response = client.call(ClientId(1), Sequence(1), body, WAIT_LIMIT).await;
             assert!(matches!(response, Ok(Answer::Done(_))), "{response:?}");
         };
         call().await;
-        for other_identity in [
-            ca.issue(Role::Operator),
-            generate_ca().issue(Role::Operator),
-        ] {
+        for other_identity in [ca.issue(Role::Operator), generate_ca().issue(Role::Operator)] {
             let reload_result = client.reload(&other_identity.unwrap());
             assert!(matches!(reload_result, Err(NetError::WrongIdentity { .. })));
         }
@@ -120,9 +111,7 @@ async fn rotation_of_the_authority_loses_no_connection_and_ends_the_old_certific
     settings.limits.connection_age = Duration::from_millis(600);
     let mut node_1 = start(settings);
     let mut node_2 = start(config(node_identity(&old_ca, 2), 2, 1));
-    node_1
-        .endpoint
-        .set_members([(NodeId(2), node_2.address)].into());
+    node_1.endpoint.set_members([(NodeId(2), node_2.address)].into());
     node_2.wait_for_connection(1).await;
     for (authority, trusted_roots) in [
         (&old_ca, both_roots.clone()),
@@ -139,18 +128,8 @@ async fn rotation_of_the_authority_loses_no_connection_and_ends_the_old_certific
         while node_1.count(Counter::PeersConnected) < connections_before + 2 {
             assert!(started_at.elapsed() < WAIT_LIMIT, "it is never replaced");
             beat_number += 1;
-            node_2.send(
-                1,
-                Message::Beat {
-                    number: beat_number,
-                },
-            );
-            assert_eq!(
-                node_1.receive().await.1,
-                Message::Beat {
-                    number: beat_number
-                }
-            );
+            node_2.send(1, Message::Beat { number: beat_number });
+            assert_eq!(node_1.receive().await.1, Message::Beat { number: beat_number });
             // Leave CPU time to other tests.
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -159,17 +138,10 @@ async fn rotation_of_the_authority_loses_no_connection_and_ends_the_old_certific
         node_1.unreachable_rx.try_recv().is_err(),
         "no connection was lost before its successor stood"
     );
-    assert_eq!(
-        node_1.count(Counter::PeersLost),
-        0,
-        "no lost peer is reported"
-    );
+    assert_eq!(node_1.count(Counter::PeersLost), 0, "no lost peer is reported");
     let identity = node_identity(&old_ca, 3).trusting(vec![new_ca.certificate().clone()]);
     let _connection = dial_and_send(&node_1, &identity, PEER, &raw::hello(3, 1).frame()).await;
-    until("the old certificate is rejected", || {
-        node_1.count(Counter::HandshakeFailed) == 1
-    })
-    .await;
+    until("the old certificate is rejected", || node_1.count(Counter::HandshakeFailed) == 1).await;
 }
 
 /// TLS consults only the first list.
@@ -188,10 +160,7 @@ async fn a_client_rejects_a_node_that_any_of_its_lists_names() {
             let addresses = [(NodeId(3), impostor.address)].into();
             Client::connect(addresses, identity, Limits::default(), None).unwrap()
         });
-    reloaded_client
-        .inspect(NodeId(3), WAIT_LIMIT)
-        .await
-        .unwrap();
+    reloaded_client.inspect(NodeId(3), WAIT_LIMIT).await.unwrap();
     reloaded_client.reload(&identity_with_crls).unwrap();
     for client in [reloaded_client, new_client] {
         let rejection = client.inspect(NodeId(3), WAIT_LIMIT).await.unwrap_err();
@@ -205,26 +174,13 @@ async fn an_old_certificate_that_the_new_authority_revoked_is_rejected_before_it
     let (old_ca, new_ca) = (generate_ca(), generate_ca());
     let both_roots = vec![old_ca.certificate().clone(), new_ca.certificate().clone()];
     let peer_identity = node_identity(&old_ca, 2).trusting(both_roots.clone());
-    let client_identity = old_ca
-        .issue(Role::Client)
-        .unwrap()
-        .trusting(both_roots.clone());
-    let crl = new_ca
-        .revoke(&[&peer_identity.chain()[0], &client_identity.chain()[0]])
-        .unwrap();
-    let own_identity = node_identity(&new_ca, 1)
-        .trusting(both_roots)
-        .revoking(vec![crl]);
-    let (node_1, node_2) = (
-        start(config(own_identity, 1, 1)),
-        start(config(peer_identity, 2, 1)),
-    );
+    let client_identity = old_ca.issue(Role::Client).unwrap().trusting(both_roots.clone());
+    let crl = new_ca.revoke(&[&peer_identity.chain()[0], &client_identity.chain()[0]]).unwrap();
+    let own_identity = node_identity(&new_ca, 1).trusting(both_roots).revoking(vec![crl]);
+    let (node_1, node_2) = (start(config(own_identity, 1, 1)), start(config(peer_identity, 2, 1)));
     node_1.endpoint.serve(Echo, String::new);
     exchange_addresses(&[&node_1, &node_2]);
-    until("the node is rejected", || {
-        node_1.count(Counter::CertificateRevoked) > 0
-    })
-    .await;
+    until("the node is rejected", || node_1.count(Counter::CertificateRevoked) > 0).await;
     let addresses = [(NodeId(1), node_1.address)].into();
     let client = Client::connect(addresses, &client_identity, Limits::default(), None).unwrap();
     let rejection = client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap_err();

@@ -20,35 +20,23 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn options() -> raft::Options {
-    raft::Options {
-        reads_anywhere: true,
-        snapshot_bytes: 1000,
-        ..raft::Options::default()
-    }
+    raft::Options { reads_anywhere: true, snapshot_bytes: 1000, ..raft::Options::default() }
 }
 
 #[test]
 fn follower_reads_and_the_snapshot_interval_apply_to_a_state_machine() {
     Simulation::new(1).check(async |world| {
         let (cluster, ids) = (create_cluster(&world, 3), [1, 2, 3].map(NodeId));
-        let settings = |id| node::Settings::<Raft> {
-            protocol: options(),
-            ..cluster.settings(id).unwrap()
-        };
-        let host = cluster
-            .start_host(cluster.host_settings(ids[2]).unwrap())
-            .await
-            .unwrap();
+        let settings =
+            |id| node::Settings::<Raft> { protocol: options(), ..cluster.settings(id).unwrap() };
+        let host = cluster.start_host(cluster.host_settings(ids[2]).unwrap()).await.unwrap();
         let mut replica_settings = ReplicaSettings::<Raft>::new(GroupId(0), ids);
         replica_settings.protocol = options();
         let (limits, new_store) = (cluster.log_limits(), KeyValue::default);
         let nodes = [
-            cluster
-                .start_with(settings(ids[0]), limits, new_store())
-                .await,
+            cluster.start_with(settings(ids[0]), limits, new_store()).await,
             node::start_replica(settings(ids[1]), Limits::default(), new_store()).await,
-            host.start_replica(replica_settings, limits, new_store())
-                .await,
+            host.start_replica(replica_settings, limits, new_store()).await,
         ]
         .map(Result::unwrap);
         for node in &nodes {
@@ -60,16 +48,9 @@ fn follower_reads_and_the_snapshot_interval_apply_to_a_state_machine() {
         tokio::time::sleep(Duration::from_secs(2)).await;
         for node in &nodes {
             let read_result = client
-                .read_at(
-                    node.id(),
-                    kv::encode(&kv::Operation::Get { key: "key".into() }),
-                    TIMEOUT,
-                )
+                .read_at(node.id(), kv::encode(&kv::Operation::Get { key: "key".into() }), TIMEOUT)
                 .await;
-            assert!(
-                matches!(read_result, Ok(Answer::Done(_))),
-                "{read_result:?}"
-            );
+            assert!(matches!(read_result, Ok(Answer::Done(_))), "{read_result:?}");
             assert!(node.snapshots().kept > 0, "{node:?}");
         }
     });
@@ -83,14 +64,9 @@ fn an_option_that_has_no_effect_is_logged() {
             protocol: options(),
             ..cluster.settings(NodeId(id)).unwrap()
         };
-        cluster
-            .start_with(settings(1), cluster.log_limits(), KeyValue::default())
-            .await
-            .unwrap();
+        cluster.start_with(settings(1), cluster.log_limits(), KeyValue::default()).await.unwrap();
         let service = LogService::new(NodeId(2), KeyValue::default(), Limits::default());
-        node::start_with(settings(2), |_, _, _, _| Box::new(service))
-            .await
-            .unwrap();
+        node::start_with(settings(2), |_, _, _, _| Box::new(service)).await.unwrap();
         node::start(settings(3)).await.unwrap();
     });
     outcome.result.unwrap();

@@ -60,13 +60,8 @@ fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
         // No node can report the limit, so the next attempt has to ask again.
         join(Duration::from_millis(100)).await.unwrap_err();
 
-        let (initial_state, limits) = (
-            AppliedCommands::default(),
-            Limits {
-                sessions_max: 2,
-                ..cluster.log_limits()
-            },
-        );
+        let (initial_state, limits) =
+            (AppliedCommands::default(), Limits { sessions_max: 2, ..cluster.log_limits() });
         let settings = cluster.settings::<Raft>(node_1).unwrap();
         let start_future = cluster.start_with(settings, limits, initial_state.clone());
         let initial_member = start_future.await.unwrap();
@@ -82,10 +77,7 @@ fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
         // The programs now configure another limit.
         let joined_node = join(WAIT_LIMIT).await.unwrap();
         let last_applied = initial_member.progress().applied;
-        until("the new node has it all", || {
-            joined_node.progress().applied >= last_applied
-        })
-        .await;
+        until("the new node has it all", || joined_node.progress().applied >= last_applied).await;
         assert_eq!(joiner_state.commands(), ["first"]);
         let stored_limit = fs::read_to_string(cluster.data(node_2).join("sessions"));
         assert_eq!(stored_limit.unwrap(), "2 2\n");
@@ -101,14 +93,8 @@ fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
         )
         .unwrap();
         let recovered_state = AppliedCommands::default();
-        let node = new_cluster
-            .start::<Raft, _>(node_1, recovered_state.clone())
-            .await
-            .unwrap();
-        until("the new group has it all", || {
-            node.progress().applied >= survivor.last()
-        })
-        .await;
+        let node = new_cluster.start::<Raft, _>(node_1, recovered_state.clone()).await.unwrap();
+        until("the new group has it all", || node.progress().applied >= survivor.last()).await;
         assert_eq!(recovered_state.commands(), ["first"]);
         node.shutdown().await.unwrap();
 
@@ -122,20 +108,12 @@ fn new_nodes_let_the_same_sessions_expire_as_the_old_ones() {
             RecoveryOptions::default(),
         );
         let reason = explain(&result.unwrap_err());
-        assert!(
-            reason.contains("sessions") && reason.contains("damaged"),
-            "{reason}"
-        );
+        assert!(reason.contains("sessions") && reason.contains("damaged"), "{reason}");
 
         fs::write(new_cluster.data(node_1).join("sessions"), "2 3\n").unwrap();
-        let result = new_cluster
-            .start::<Raft, _>(node_1, AppliedCommands::default())
-            .await;
+        let result = new_cluster.start::<Raft, _>(node_1, AppliedCommands::default()).await;
         let reason = explain(&result.unwrap_err());
-        assert!(
-            reason.contains("sessions") && reason.contains("damaged"),
-            "{reason}"
-        );
+        assert!(reason.contains("sessions") && reason.contains("damaged"), "{reason}");
     });
 }
 
@@ -150,24 +128,16 @@ fn an_initial_member_that_starts_late_adopts_the_groups_limit() {
             |node| stored_limit(node).is_ok_and(|stored_limit| stored_limit == "2 2\n");
         let mut nodes = Vec::new();
         for node in [NodeId(1), NodeId(2)] {
-            let limits = Limits {
-                sessions_max: 2,
-                ..cluster.log_limits()
-            };
+            let limits = Limits { sessions_max: 2, ..cluster.log_limits() };
             let settings = cluster.settings::<Raft>(node).unwrap();
             let start_future = cluster.start_with(settings, limits, AppliedCommands::default());
             nodes.push(start_future.await.unwrap());
         }
-        until("the group has begun", || {
-            has_limit_of_two(NodeId(1)) && has_limit_of_two(NodeId(2))
-        })
-        .await;
+        until("the group has begun", || has_limit_of_two(NodeId(1)) && has_limit_of_two(NodeId(2)))
+            .await;
         let late_node = cluster.start::<Raft, _>(NodeId(3), AppliedCommands::default());
         nodes.push(late_node.await.unwrap());
-        until("the last initial member keeps a limit", || {
-            stored_limit(NodeId(3)).is_ok()
-        })
-        .await;
+        until("the last initial member keeps a limit", || stored_limit(NodeId(3)).is_ok()).await;
         assert!(has_limit_of_two(NodeId(3)), "{:?}", stored_limit(NodeId(3)));
         for node in nodes {
             node.shutdown().await.unwrap();
@@ -180,10 +150,7 @@ fn an_initial_member_that_starts_late_adopts_the_groups_limit() {
 #[test]
 fn a_new_group_with_round_trips_of_more_than_a_second_gets_a_leader() {
     Simulation::new(1).check(async |world| {
-        world.inject(&Fault::Delay {
-            mean: Duration::from_millis(520),
-            jitter: Duration::ZERO,
-        });
+        world.inject(&Fault::Delay { mean: Duration::from_millis(520), jitter: Duration::ZERO });
         let cluster = TestDir::new(3);
         let mut nodes = Vec::new();
         for node in 1..=3 {

@@ -26,9 +26,7 @@ fn start_node_and_client(gateway: impl Gateway) -> (Node, Client) {
 
 /// The response of [`Echo`].
 fn echo_response(sequence: u64, body: &str) -> Bytes {
-    [&sequence.to_le_bytes()[..], body.as_bytes()]
-        .concat()
-        .into()
+    [&sequence.to_le_bytes()[..], body.as_bytes()].concat().into()
 }
 
 /// A `select!` that polls its timeout first drops the call unpolled. `repeat` must not return the
@@ -39,33 +37,18 @@ async fn repeat_retries_a_call_that_was_dropped_unpolled() {
     let mut session = client.session(WAIT_LIMIT).await.unwrap();
     assert_eq!(session.call("one").await.unwrap(), echo_response(1, "one"));
     drop(session.call("two"));
-    assert_eq!(
-        session.repeat("two").await.unwrap(),
-        echo_response(2, "two")
-    );
-    assert_eq!(
-        session.repeat("two").await.unwrap(),
-        echo_response(2, "two")
-    );
+    assert_eq!(session.repeat("two").await.unwrap(), echo_response(2, "two"));
+    assert_eq!(session.repeat("two").await.unwrap(), echo_response(2, "two"));
 
     let session_pool = client.session_pool(WAIT_LIMIT);
-    assert_eq!(
-        session_pool.call("one").await.unwrap(),
-        echo_response(1, "one")
-    );
+    assert_eq!(session_pool.call("one").await.unwrap(), echo_response(1, "one"));
     let mut session = session_pool.session().await.unwrap();
     drop(session.call("two"));
-    assert_eq!(
-        session.repeat("two").await.unwrap(),
-        echo_response(2, "two")
-    );
+    assert_eq!(session.repeat("two").await.unwrap(), echo_response(2, "two"));
     drop(session);
     // The last call of this session was another caller's.
     let mut session = session_pool.session().await.unwrap();
-    assert_eq!(
-        session.repeat("three").await.unwrap(),
-        echo_response(3, "three")
-    );
+    assert_eq!(session.repeat("three").await.unwrap(), echo_response(3, "three"));
 }
 
 /// On a slow link, a large command takes longer than one attempt, and each attempt resends it.

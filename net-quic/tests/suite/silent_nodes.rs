@@ -73,10 +73,7 @@ fn at_a_silent_node_a_write_ends_as_unknown_and_a_read_is_resent() {
         let (write_result, read_result) =
             tokio::join!(session.call("put"), client.read("get", WAIT_LIMIT));
         assert!(started_at.elapsed() < ms(350), "{:?}", started_at.elapsed());
-        assert!(
-            matches!(write_result, Err(SessionError::Unknown)),
-            "{write_result:?}"
-        );
+        assert!(matches!(write_result, Err(SessionError::Unknown)), "{write_result:?}");
         assert_eq!(read_result.unwrap()[..], [2]);
         assert_eq!(nodes[1].count(Counter::Calls), 1, "the write was resent");
         assert_eq!(session.call("put").await.unwrap()[..], [2]);
@@ -188,10 +185,7 @@ fn the_outage_of_a_log_does_not_depend_on_the_timeout() {
             delay_after_election::<MultiPaxos>(round_trip, timeout),
         ] {
             // The nodes have recovered at their first commit, a round trip after the election.
-            assert!(
-                delay <= 3 * round_trip + ms(50),
-                "{delay:?} with a timeout of {timeout:?}"
-            );
+            assert!(delay <= 3 * round_trip + ms(50), "{delay:?} with a timeout of {timeout:?}");
         }
     }
 }

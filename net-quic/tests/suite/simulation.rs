@@ -28,10 +28,7 @@ fn run_writes_under_faults(simulation: &Simulation) -> Outcome<Index> {
                 sleep(Duration::from_millis(50)).await;
             }
         };
-        tokio::join!(
-            write,
-            world.inject_random_faults(World::FAULTS, Duration::from_secs(2))
-        );
+        tokio::join!(write, world.inject_random_faults(World::FAULTS, Duration::from_secs(2)));
         cluster.converge().await
     })
 }
@@ -44,22 +41,11 @@ fn a_seed_replays_exactly_whether_or_not_it_is_traced() {
         [(); 2].map(|()| run_writes_under_faults(&traced_simulation));
     assert!(first_outcome.result.unwrap() > Index(30));
     assert_eq!(first_outcome.trace, second_outcome.trace);
-    assert!(
-        first_outcome
-            .trace
-            .iter()
-            .any(|line| line.contains("this node leads"))
-    );
+    assert!(first_outcome.trace.iter().any(|line| line.contains("this node leads")));
     assert!(!first_outcome.faults.is_empty());
     assert_eq!(first_outcome.digest, second_outcome.digest);
-    assert_eq!(
-        first_outcome.digest,
-        run_writes_under_faults(&Simulation::new(1)).digest
-    );
-    assert_ne!(
-        first_outcome.digest,
-        run_writes_under_faults(&Simulation::new(2)).digest
-    );
+    assert_eq!(first_outcome.digest, run_writes_under_faults(&Simulation::new(1)).digest);
+    assert_ne!(first_outcome.digest, run_writes_under_faults(&Simulation::new(2)).digest);
 }
 
 /// Writes two files, of which only `synced_file` is made durable. Then injects `fault` and returns both.
@@ -85,28 +71,16 @@ fn files_after_fault(seed: u64, fault: Fault) -> [Option<Vec<u8>>; 2] {
 #[test]
 fn a_killed_process_keeps_its_unsynced_writes_and_a_power_loss_may_lose_any_of_them() {
     let target = Target::Node(MACHINE);
-    assert_eq!(
-        files_after_fault(1, Fault::Kill(target)),
-        [Some(vec![2; 1024]), Some(vec![3])]
-    );
-    assert_eq!(
-        files_after_fault(1, Fault::Lost(target)),
-        [Some(vec![1; 1024]), None]
-    );
+    assert_eq!(files_after_fault(1, Fault::Kill(target)), [Some(vec![2; 1024]), Some(vec![3])]);
+    assert_eq!(files_after_fault(1, Fault::Lost(target)), [Some(vec![1; 1024]), None]);
     let (mut sector_outcomes, mut unsynced_outcomes) = (BTreeSet::new(), BTreeSet::new());
     for seed in 0..60 {
         let [synced_contents, unsynced_contents] = files_after_fault(seed, Fault::Powerloss);
         sector_outcomes.insert(synced_contents.map(|bytes| (bytes[0], bytes[512])));
         unsynced_outcomes.insert(unsynced_contents);
     }
-    assert_eq!(
-        sector_outcomes,
-        [(1, 1), (1, 2), (2, 1), (2, 2)].map(Some).into()
-    );
-    assert_eq!(
-        unsynced_outcomes,
-        [None, Some(vec![]), Some(vec![3])].into()
-    );
+    assert_eq!(sector_outcomes, [(1, 1), (1, 2), (2, 1), (2, 2)].map(Some).into());
+    assert_eq!(unsynced_outcomes, [None, Some(vec![]), Some(vec![3])].into());
 }
 
 fn failure_of(program: impl AsyncFn() -> Result<(), &'static str> + 'static) -> Failure {
@@ -129,22 +103,10 @@ fn a_run_reports_why_it_cannot_continue() {
         tokio::spawn(async { panic!("in a detached task") });
         pending().await
     });
-    assert!(
-        matches!(
-            panic_failure,
-            Failure::Panic {
-                machine: MACHINE,
-                ..
-            }
-        ),
-        "{panic_failure}"
-    );
+    assert!(matches!(panic_failure, Failure::Panic { machine: MACHINE, .. }), "{panic_failure}");
 
     let thread_failure = failure_of(async || tokio::task::spawn_blocking(|| Ok(())).await.unwrap());
-    assert!(
-        matches!(thread_failure, Failure::Thread(MACHINE)),
-        "{thread_failure}"
-    );
+    assert!(matches!(thread_failure, Failure::Thread(MACHINE)), "{thread_failure}");
 
     let spin_failure = failure_of(async || {
         let spin = async {
@@ -155,16 +117,10 @@ fn a_run_reports_why_it_cannot_continue() {
         };
         tokio::spawn(spin).await.unwrap()
     });
-    assert!(
-        matches!(spin_failure, Failure::Livelock(MACHINE)),
-        "{spin_failure}"
-    );
+    assert!(matches!(spin_failure, Failure::Livelock(MACHINE)), "{spin_failure}");
 
     let time_limit_failure = failure_of(async || pending().await);
-    assert!(
-        matches!(time_limit_failure, Failure::TimeLimit(_)),
-        "{time_limit_failure}"
-    );
+    assert!(matches!(time_limit_failure, Failure::TimeLimit(_)), "{time_limit_failure}");
 }
 
 #[test]
@@ -173,17 +129,10 @@ fn a_fault_excuses_only_the_exit_that_it_explains() {
         let outcome = Simulation::new(1).run(async move |world| {
             let target = Target::Node(MACHINE);
             world.inject(&Fault::Eio(target));
-            world.inject(&Fault::Skew {
-                target,
-                by: TIMEOUT,
-                behind: false,
-            });
+            world.inject(&Fault::Skew { target, by: TIMEOUT, behind: false });
             world.install(MACHINE, async move |process| {
-                let create = |_| {
-                    platform::files()
-                        .create(&process.world().root().join("file"))
-                        .err()
-                };
+                let create =
+                    |_| platform::files().create(&process.world().root().join("file")).err();
                 match (0..1000).find_map(create) {
                     Some(error) if is_error_from_fault => Err(error.into()),
                     _ => Err("another reason".into()),
@@ -256,14 +205,8 @@ fn a_node_saves_the_disks_of_its_peers_once_its_own_disk_has_room_again() {
             sleep(Duration::from_secs(2)).await;
             world.heal();
             sleep(Duration::from_secs(2)).await;
-            let founding_dir = if is_host {
-                data_dir.join("groups/met")
-            } else {
-                data_dir
-            };
-            let founding = Founding::read(&RealFileSystem, &founding_dir)
-                .unwrap()
-                .unwrap();
+            let founding_dir = if is_host { data_dir.join("groups/met") } else { data_dir };
+            let founding = Founding::read(&RealFileSystem, &founding_dir).unwrap().unwrap();
             assert_eq!(founding.disks.get(&nodes[1]), Some(&disks[1]));
         })
     };
@@ -272,10 +215,7 @@ fn a_node_saves_the_disks_of_its_peers_once_its_own_disk_has_room_again() {
         let seeds_with_failed_write = (1..=64).filter(|seed| {
             let outcome = run_simulation(*seed, is_host);
             outcome.result.unwrap();
-            outcome
-                .trace
-                .iter()
-                .any(|line| line.contains("cannot save the peers' disk IDs"))
+            outcome.trace.iter().any(|line| line.contains("cannot save the peers' disk IDs"))
         });
         assert_eq!(seeds_with_failed_write.take(3).count(), 3);
     }

@@ -49,10 +49,7 @@ async fn concurrent_commands_get_distinct_indexes_that_survive_a_restart() {
     }
     let mut indexes = calls.join_all().await;
     indexes.sort_unstable();
-    assert!(
-        indexes.is_sorted_by(|earlier, later| earlier < later),
-        "{indexes:?}"
-    );
+    assert!(indexes.is_sorted_by(|earlier, later| earlier < later), "{indexes:?}");
 
     cluster.stop(NodeId(1)).await;
     cluster.run(NodeId(1)).await;
@@ -95,10 +92,7 @@ async fn a_command_is_applied_once_and_errors_tell_whether_it_may_have_been() {
         }
     }
     let mismatched_client = client.typed::<MismatchedApplication>(WAIT_LIMIT);
-    let error = mismatched_client
-        .call(&"Truncate".into())
-        .await
-        .unwrap_err();
+    let error = mismatched_client.call(&"Truncate".into()).await.unwrap_err();
     let is_rejected = matches!(error, TypedCallError::Encoding(TypedError::Refused(_)));
     assert!(is_rejected, "{error}");
     assert_eq!(journal_client.read(&()).await.unwrap().1.len(), 2);

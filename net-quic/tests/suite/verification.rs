@@ -40,16 +40,12 @@ type ParamsEdit = fn(&mut CertificateParams, &mut CertificateParams);
 fn external_identity(edit_params: ParamsEdit) -> Identity {
     let (mut ca_params, mut leaf_params) =
         (CertificateParams::default(), CertificateParams::default());
-    ca_params
-        .distinguished_name
-        .push(DnType::CommonName, "root");
+    ca_params.distinguished_name.push(DnType::CommonName, "root");
     ca_params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let uri = format!("consensus://{CLUSTER}/node/1");
     let dns_name = format!("n1.{CLUSTER}.consensus.invalid");
-    leaf_params.subject_alt_names = vec![
-        SanType::URI(uri.try_into().unwrap()),
-        SanType::DnsName(dns_name.try_into().unwrap()),
-    ];
+    leaf_params.subject_alt_names =
+        vec![SanType::URI(uri.try_into().unwrap()), SanType::DnsName(dns_name.try_into().unwrap())];
     leaf_params.extended_key_usages = vec![Usage::ServerAuth, Usage::ClientAuth];
     edit_params(&mut ca_params, &mut leaf_params);
     let [ca_key, key] = [(); 2].map(|()| KeyPair::generate().unwrap());
@@ -85,10 +81,7 @@ async fn a_certificate_that_peers_reject_is_neither_loaded_nor_reloaded() {
         });
     };
     for (identity, expected_cause) in [
-        (
-            external_identity(|_, leaf| leaf.subject_alt_names.truncate(1)),
-            "lacks the DNS name n1.",
-        ),
+        (external_identity(|_, leaf| leaf.subject_alt_names.truncate(1)), "lacks the DNS name n1."),
         (
             external_identity(|_, leaf| leaf.extended_key_usages = vec![Usage::ClientAuth]),
             "usage serverAuth",
@@ -102,14 +95,9 @@ async fn a_certificate_that_peers_reject_is_neither_loaded_nor_reloaded() {
             "it is a CA certificate",
         ),
         (external_identity(add_name_constraint), "a name constraint"),
-        (
-            with_sha224(&valid_identity),
-            "signature algorithm is not supported",
-        ),
+        (with_sha224(&valid_identity), "signature algorithm is not supported"),
     ] {
-        let error = save_and_load(&directory, &identity)
-            .unwrap_err()
-            .to_string();
+        let error = save_and_load(&directory, &identity).unwrap_err().to_string();
         assert!(error.contains(expected_cause), "{error}");
         assert!(error.contains("node.pem"), "{error}");
         let error = node_1.endpoint.reload(&identity).unwrap_err().to_string();
@@ -120,10 +108,7 @@ async fn a_certificate_that_peers_reject_is_neither_loaded_nor_reloaded() {
 #[test]
 fn a_revocation_list_that_breaks_handshakes_is_not_loaded() {
     let (directory, ca) = (TempDir::new().unwrap(), generate_ca());
-    let (identity, crl_file) = (
-        ca.issue(NODE_1).unwrap(),
-        directory.path().join("revoked.pem"),
-    );
+    let (identity, crl_file) = (ca.issue(NODE_1).unwrap(), directory.path().join("revoked.pem"));
     let load = |der: &[u8]| {
         write_pem(&crl_file, "X509 CRL", der);
         identity.clone().with_crl_file(&crl_file)
@@ -144,19 +129,12 @@ fn a_revocation_list_that_breaks_handshakes_is_not_loaded() {
 async fn reload_rejects_a_new_revoked_certificate_but_always_applies_a_crl() {
     let ca = generate_ca();
     let (current_identity, next_identity) = (ca.issue(NODE_1).unwrap(), ca.issue(NODE_1).unwrap());
-    let crl = ca
-        .revoke(&[&current_identity.chain()[0], &next_identity.chain()[0]])
-        .unwrap();
+    let crl = ca.revoke(&[&current_identity.chain()[0], &next_identity.chain()[0]]).unwrap();
     let node_1 = start(config(current_identity.clone(), 1, 1));
-    let result = node_1
-        .endpoint
-        .reload(&next_identity.revoking(vec![crl.clone()]));
+    let result = node_1.endpoint.reload(&next_identity.revoking(vec![crl.clone()]));
     let error = result.unwrap_err().to_string();
     assert!(error.contains("has been revoked"), "{error}");
-    node_1
-        .endpoint
-        .reload(&current_identity.revoking(vec![crl]))
-        .unwrap();
+    node_1.endpoint.reload(&current_identity.revoking(vec![crl])).unwrap();
 }
 
 #[test]
@@ -199,10 +177,7 @@ async fn a_new_certificate_is_used_only_once_the_peers_accept_it() {
     });
     let uses_new_certificate = |node: &Node| node.endpoint.certificate_expires() <= DAY;
 
-    let error = reload_with_retries(&node_1, &identity_1)
-        .await
-        .unwrap_err()
-        .to_string();
+    let error = reload_with_retries(&node_1, &identity_1).await.unwrap_err().to_string();
     assert!(error.contains("node 2 rejects"), "{error}");
     assert!(error.contains("does not trust the issuer"), "{error}");
     assert!(!uses_new_certificate(&node_1));
@@ -214,14 +189,8 @@ async fn a_new_certificate_is_used_only_once_the_peers_accept_it() {
     // Only the peer has the list, and TLS does not apply it, because its issuer is another CA.
     let renewed_identity = new_ca.issue(NODE_1).unwrap();
     let crl = old_ca.revoke(&[&renewed_identity.chain()[0]]).unwrap();
-    node_2
-        .endpoint
-        .reload(&identity_2.revoking(vec![crl]))
-        .unwrap();
-    let error = reload_with_retries(&node_1, &renewed_identity)
-        .await
-        .unwrap_err()
-        .to_string();
+    node_2.endpoint.reload(&identity_2.revoking(vec![crl])).unwrap();
+    let error = reload_with_retries(&node_1, &renewed_identity).await.unwrap_err().to_string();
     assert!(error.contains("was revoked"), "{error}");
     assert!(uses_new_certificate(&node_1));
 }

@@ -93,11 +93,7 @@ impl Cluster {
                 due: VecDeque::new(),
             });
         }
-        Ok(Self {
-            nodes,
-            network: VecDeque::new(),
-            calls: 0,
-        })
+        Ok(Self { nodes, network: VecDeque::new(), calls: 0 })
     }
 
     /// Hands `input` to a node, and what it sends to the network.
@@ -218,11 +214,7 @@ fn main() -> Fallible<()> {
     cluster.insert_if_not_exists(mail, &[(a, "old@example.org")])?;
     for (node, value) in [(b, "new@example.org"), (c, "other@example.org")] {
         let applied = cluster.update_if(node, mail, "old@example.org", value)?;
-        let outcome = if applied {
-            "applied"
-        } else {
-            "the condition does not hold"
-        };
+        let outcome = if applied { "applied" } else { "the condition does not hold" };
         println!("node {node}: UPDATE mail = '{value}' IF mail = 'old@example.org': {outcome}");
     }
     Ok(())
@@ -235,21 +227,13 @@ mod tests {
     #[test]
     fn of_three_who_insert_one_is_granted_and_everybody_sees_it() -> Fallible<()> {
         let mut cluster = Cluster::new()?;
-        let names = [
-            (NodeId(1), "Ada"),
-            (NodeId(2), "Barbara"),
-            (NodeId(3), "Grace"),
-        ];
+        let names = [(NodeId(1), "Ada"), (NodeId(2), "Barbara"), (NodeId(3), "Grace")];
         let granted = cluster.insert_if_not_exists("name", &names)?;
         let winners: Vec<_> = names.iter().zip(granted).filter(|(_, won)| *won).collect();
         assert_eq!(winners.len(), 1, "{winners:?}");
         for node in 1..=3 {
             let (version, name) = cluster.select(NodeId(node), "name")?;
-            assert_eq!(
-                (version, &*name),
-                (Version(1), winners[0].0.1),
-                "node {node}"
-            );
+            assert_eq!((version, &*name), (Version(1), winners[0].0.1), "node {node}");
         }
         Ok(())
     }
@@ -258,10 +242,7 @@ mod tests {
     fn an_update_is_applied_only_while_its_condition_holds() -> Fallible<()> {
         let mut cluster = Cluster::new()?;
         let [a, b, c] = [1, 2, 3].map(NodeId);
-        assert!(
-            !cluster.update_if(a, "mail", "", "x")?,
-            "there is no such row"
-        );
+        assert!(!cluster.update_if(a, "mail", "", "x")?, "there is no such row");
         cluster.insert_if_not_exists("mail", &[(a, "old")])?;
         assert!(cluster.update_if(b, "mail", "old", "new")?);
         assert!(!cluster.update_if(c, "mail", "old", "other")?);

@@ -69,10 +69,7 @@ fn measure(load: Load) -> Measurement {
     let mut writes_by_client = vec![0.0; load.proposers];
     let mut measurement_start = (world.now(), world.counts());
     while completed_count < WARM_UP_WRITES + MEASURED_WRITES {
-        assert!(
-            world.next().unwrap() < Time::ZERO + 10_000 * load.round_trip,
-            "{load:?}"
-        );
+        assert!(world.next().unwrap() < Time::ZERO + 10_000 * load.round_trip, "{load:?}");
         if let Step::Called(client) = world.step().unwrap() {
             call_count += 1;
             let key = if load.has_new_keys { call_count } else { 0 };
@@ -88,10 +85,7 @@ fn measure(load: Load) -> Measurement {
             world.call(client as usize, call).unwrap();
         }
         for (_, CallId(id), response) in world.take_answers() {
-            assert!(
-                matches!(response, Answer::Done(_)),
-                "{load:?}: {response:?}"
-            );
+            assert!(matches!(response, Answer::Done(_)), "{load:?}: {response:?}");
             completed_count += 1;
             match completed_count <= WARM_UP_WRITES {
                 true => measurement_start = (world.now(), world.counts()),
@@ -102,10 +96,7 @@ fn measure(load: Load) -> Measurement {
     }
     let sum_of_squares: f64 = writes_by_client.iter().map(|count| count * count).sum();
     Measurement {
-        round_trips: world
-            .now()
-            .since(measurement_start.0)
-            .div_duration_f64(load.round_trip),
+        round_trips: world.now().since(measurement_start.0).div_duration_f64(load.round_trip),
         fairness: (MEASURED_WRITES * MEASURED_WRITES) as f64
             / (client_count as f64 * sum_of_squares),
         counts: world.counts().since(measurement_start.1),
@@ -125,16 +116,8 @@ fn proposers_that_take_turns_keep_most_of_the_goodput_and_share_it_fairly() {
         let baseline_round_trips = measure(uncontended_load).round_trips;
         for backoff in [Options::default().backoff, Backoff::STICKY] {
             for proposer_count in [2, 3, 8] {
-                let load = Load {
-                    backoff,
-                    proposers: proposer_count,
-                    ..uncontended_load
-                };
-                let Measurement {
-                    round_trips,
-                    fairness,
-                    ..
-                } = measure(load);
+                let load = Load { backoff, proposers: proposer_count, ..uncontended_load };
+                let Measurement { round_trips, fairness, .. } = measure(load);
                 let relative_goodput = baseline_round_trips / round_trips;
                 println!("{load:?}: goodput {relative_goodput:.2}, fairness {fairness:.2}");
                 if relative_goodput < 0.6 || fairness < 0.9 {
@@ -155,17 +138,8 @@ fn a_write_costs_its_phases_and_one_copy_of_the_value_per_peer() {
             (Backoff::STICKY, true, 2),
             (Backoff::STICKY, false, 1),
         ] {
-            let load = Load {
-                backoff,
-                nodes: node_count,
-                has_new_keys,
-                ..UNCONTENDED
-            };
-            let Measurement {
-                round_trips,
-                counts,
-                ..
-            } = measure(load);
+            let load = Load { backoff, nodes: node_count, has_new_keys, ..UNCONTENDED };
+            let Measurement { round_trips, counts, .. } = measure(load);
             let peer_count = u64::from(node_count) - 1;
             assert!(
                 round_trips < 1.05 * (phase_count * MEASURED_WRITES) as f64,
@@ -185,10 +159,7 @@ fn a_write_costs_its_phases_and_one_copy_of_the_value_per_peer() {
 
 #[test]
 fn a_preempted_proposer_waits_for_the_winner_unless_it_is_unreachable() {
-    let options = Options {
-        give_up: GiveUp::FirstReject,
-        ..Options::default()
-    };
+    let options = Options { give_up: GiveUp::FirstReject, ..Options::default() };
     let mut cluster = cluster_with(3, options.clone());
     let token = cluster.propose(1, "x");
     cluster.propose(3, "y");
@@ -212,10 +183,7 @@ fn an_acceptor_whose_rejection_is_late_still_gets_the_chosen_value() {
         cluster.deliver(2, 1, response);
     }
     cluster.deliver(1, 3, "Accept");
-    assert!(matches!(
-        cluster.deliver(1, 3, "Chosen"),
-        Message::Chosen { value: None, .. }
-    ));
+    assert!(matches!(cluster.deliver(1, 3, "Chosen"), Message::Chosen { value: None, .. }));
     cluster.deliver(3, 1, "Reject");
     cluster.deliver(1, 3, "Chosen");
     assert_eq!(cluster.chosen_value(3, token), Some(&b"x"[..]));

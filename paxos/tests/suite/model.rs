@@ -14,29 +14,19 @@ const KEY: Bytes = Bytes::from_static(b"k");
 fn propose(token: u64, value: &'static str) -> Request {
     Request::Propose {
         token: Token(token),
-        instance: Instance {
-            key: KEY,
-            version: Version(1),
-        },
+        instance: Instance { key: KEY, version: Version(1) },
         value: Bytes::from_static(value.as_bytes()),
     }
 }
 
 fn read(token: u64) -> Request {
-    Request::Read {
-        token: Token(token),
-        key: KEY,
-    }
+    Request::Read { token: Token(token), key: KEY }
 }
 
 /// Asks no more members than a quorum needs and abandons a ballot at the first rejection: the same
 /// decisions in the fewest messages, so that rounds and crashes fit into the bounds.
 fn small_state_options() -> Options {
-    Options {
-        thrifty: true,
-        give_up: GiveUp::FirstReject,
-        ..Options::default()
-    }
+    Options { thrifty: true, give_up: GiveUp::FirstReject, ..Options::default() }
 }
 
 fn is_chosen(state: &State<Paxos>, value: &str) -> bool {
@@ -77,47 +67,29 @@ fn explore(options: &Options, bounds: Bounds, requests: &[Vec<Request>]) -> Expl
 
 #[test]
 fn two_proposers_agree_through_a_crash_and_a_third_round() {
-    let bounds = Bounds {
-        crashes: 1,
-        alarms: 1,
-        ..Bounds::default()
-    };
+    let bounds = Bounds { crashes: 1, alarms: 1, ..Bounds::default() };
     let report = explore(&small_state_options(), bounds, &duel_requests());
     report.assert_complete("two proposers, one crash, one timer", 100_000, &[]);
 }
 
 #[test]
 fn two_proposers_agree_although_messages_repeat_and_a_node_crashes() {
-    let bounds = Bounds {
-        crashes: 1,
-        repeats: 1,
-        ..Bounds::default()
-    };
+    let bounds = Bounds { crashes: 1, repeats: 1, ..Bounds::default() };
     let report = explore(&small_state_options(), bounds, &duel_requests());
     report.assert_complete("two proposers, one crash, one repeat", 10_000, &[]);
 }
 
 #[test]
 fn a_restarted_proposer_agrees_with_its_earlier_incarnation() {
-    let bounds = Bounds {
-        crashes: 1,
-        ..Bounds::default()
-    };
-    let requests = [
-        vec![propose(1, "x"), propose(2, "y")],
-        vec![propose(3, "z")],
-    ];
+    let bounds = Bounds { crashes: 1, ..Bounds::default() };
+    let requests = [vec![propose(1, "x"), propose(2, "y")], vec![propose(3, "z")]];
     let report = explore(&small_state_options(), bounds, &requests);
     report.assert_complete("a proposer that comes back", 20_000, &[]);
 }
 
 #[test]
 fn two_proposers_agree_although_a_log_is_rewritten_before_a_crash() {
-    let bounds = Bounds {
-        crashes: 1,
-        reclaims: 1,
-        ..Bounds::default()
-    };
+    let bounds = Bounds { crashes: 1, reclaims: 1, ..Bounds::default() };
     let report = explore(&small_state_options(), bounds, &duel_requests());
     report.assert_complete("two proposers, one crash, one log rewritten", 10_000, &[]);
 }
@@ -127,50 +99,26 @@ fn two_proposers_agree_although_a_log_is_rewritten_before_a_crash() {
 #[test]
 fn a_node_finds_all_registers_after_its_log_was_shortened_in_steps() {
     let request = |token, key: &'static str, value| {
-        let Request::Propose {
-            token,
-            instance,
-            value,
-        } = propose(token, value)
-        else {
+        let Request::Propose { token, instance, value } = propose(token, value) else {
             unreachable!("it proposes");
         };
         let key = Bytes::from_static(key.as_bytes());
-        Request::Propose {
-            token,
-            instance: Instance { key, ..instance },
-            value,
-        }
+        Request::Propose { token, instance: Instance { key, ..instance }, value }
     };
-    let options = Options {
-        reclaim_step: 1,
-        ..small_state_options()
-    };
-    let bounds = Bounds {
-        crashes: 1,
-        reclaims: 2,
-        ..Bounds::default()
-    };
+    let options = Options { reclaim_step: 1, ..small_state_options() };
+    let bounds = Bounds { crashes: 1, reclaims: 2, ..Bounds::default() };
     let members = Members::new([NodeId(1)]).expect("one node is a cluster");
     let world = World::<Paxos>::new(&options, &members, bounds).expect("the options fit");
-    let report = [
-        request(1, "b", "x"),
-        request(2, "a", "x"),
-        request(3, "a", "y"),
-    ]
-    .into_iter()
-    .fold(world, |world, request| world.ask(NodeId(1), request))
-    .explore();
+    let report = [request(1, "b", "x"), request(2, "a", "x"), request(3, "a", "y")]
+        .into_iter()
+        .fold(world, |world, request| world.ask(NodeId(1), request))
+        .explore();
     report.assert_complete("one node, one crash, two steps of a pass", 100, &[]);
 }
 
 #[test]
 fn a_read_beside_a_proposal_returns_only_a_chosen_value() {
-    let bounds = Bounds {
-        crashes: 1,
-        alarms: 1,
-        ..Bounds::default()
-    };
+    let bounds = Bounds { crashes: 1, alarms: 1, ..Bounds::default() };
     let requests = [vec![propose(1, "x")], vec![], vec![read(2)]];
     let report = explore(&small_state_options(), bounds, &requests);
     report.assert_complete("a read beside a proposal", 20_000, &["y is chosen"]);
@@ -190,10 +138,7 @@ mod planted {
         bounds: Bounds,
         requests: &[Vec<Request>],
     ) {
-        let options = Options {
-            fault: Some(bug),
-            ..options
-        };
+        let options = Options { fault: Some(bug), ..options };
         let report = explore(&options, bounds, requests);
         eprintln!("{bug:?}: {report}");
         assert!(report.counterexample.is_some(), "{bug:?}: {report}");
@@ -208,11 +153,7 @@ mod planted {
         transitions: 2_000_000,
     };
 
-    const ONE_TIMER_BOUNDS: Bounds = Bounds {
-        crashes: 0,
-        alarms: 1,
-        ..ONE_CRASH_BOUNDS
-    };
+    const ONE_TIMER_BOUNDS: Bounds = Bounds { crashes: 0, alarms: 1, ..ONE_CRASH_BOUNDS };
 
     #[test]
     fn a_promise_before_the_disk_is_found() {
@@ -248,16 +189,8 @@ mod planted {
     fn a_ballot_used_again_after_a_restart_is_found() {
         let requests = [vec![propose(1, "x"), propose(2, "y")]];
         // Not thrifty: the others' promises have to suffice while this disk is slow.
-        let options = Options {
-            thrifty: false,
-            ..small_state_options()
-        };
-        assert_bug_found(
-            PlantedBug::BallotReused,
-            options,
-            ONE_CRASH_BOUNDS,
-            &requests,
-        );
+        let options = Options { thrifty: false, ..small_state_options() };
+        assert_bug_found(PlantedBug::BallotReused, options, ONE_CRASH_BOUNDS, &requests);
     }
 
     #[test]
@@ -282,34 +215,15 @@ mod planted {
 
     #[test]
     fn a_promise_not_raised_by_accepting_is_found() {
-        let options = Options {
-            thrifty: false,
-            ..small_state_options()
-        };
-        let bounds = Bounds {
-            crashes: 0,
-            ..ONE_CRASH_BOUNDS
-        };
-        assert_bug_found(
-            PlantedBug::AcceptDoesNotRaisePromise,
-            options,
-            bounds,
-            &duel_requests(),
-        );
+        let options = Options { thrifty: false, ..small_state_options() };
+        let bounds = Bounds { crashes: 0, ..ONE_CRASH_BOUNDS };
+        assert_bug_found(PlantedBug::AcceptDoesNotRaisePromise, options, bounds, &duel_requests());
     }
 
     #[test]
     fn a_read_of_an_unchosen_value_is_found() {
         let requests = [vec![propose(1, "x")], vec![], vec![read(2)]];
-        let bounds = Bounds {
-            crashes: 0,
-            ..ONE_CRASH_BOUNDS
-        };
-        assert_bug_found(
-            PlantedBug::ReadUnchosen,
-            small_state_options(),
-            bounds,
-            &requests,
-        );
+        let bounds = Bounds { crashes: 0, ..ONE_CRASH_BOUNDS };
+        assert_bug_found(PlantedBug::ReadUnchosen, small_state_options(), bounds, &requests);
     }
 }

@@ -17,11 +17,7 @@ fn a_decision_takes_four_messages_per_peer_plus_one_announcement() {
         let token = cluster.propose(1, "x");
         cluster.settle();
         assert_eq!(cluster.chosen_value(1, token), Some(&b"x"[..]));
-        assert_eq!(
-            cluster.sent.len(),
-            5 * (usize::from(node_count) - 1),
-            "{node_count} nodes"
-        );
+        assert_eq!(cluster.sent.len(), 5 * (usize::from(node_count) - 1), "{node_count} nodes");
         for node in 1..=node_count {
             assert_eq!(cluster[node].writes, 2, "{node_count} nodes");
         }
@@ -61,10 +57,7 @@ fn a_thrifty_proposer_asks_the_others_when_a_peer_is_silent() {
 }
 
 fn thrifty_options() -> Options {
-    Options {
-        thrifty: true,
-        ..Options::default()
-    }
+    Options { thrifty: true, ..Options::default() }
 }
 
 /// Prepare and accept are sent before this node's own sync completes, because the ballot's boot
@@ -75,34 +68,18 @@ fn a_proposer_does_not_count_its_own_acceptor_before_its_disk() {
     cluster.syncs_immediately = false;
     let token = cluster.propose(1, "x");
     let prepare = cluster.network[0].2.clone();
-    assert_eq!(
-        cluster[1].sent_early[0],
-        (prepare, Early::Authority(Lsn::ZERO))
-    );
+    assert_eq!(cluster[1].sent_early[0], (prepare, Early::Authority(Lsn::ZERO)));
     cluster.deliver(1, 2, "Prepare");
-    assert!(
-        !cluster.has_message(2, 1, "Promise"),
-        "the promise waits for the disk of 2"
-    );
+    assert!(!cluster.has_message(2, 1, "Promise"), "the promise waits for the disk of 2");
     cluster.sync(2);
     cluster.deliver(2, 1, "Promise");
-    assert!(
-        !cluster.has_message(1, 2, "Accept"),
-        "one promise on disk is not a quorum"
-    );
+    assert!(!cluster.has_message(1, 2, "Accept"), "one promise on disk is not a quorum");
     cluster.sync(1);
     cluster.deliver(1, 2, "Accept");
-    assert!(
-        !cluster.has_message(2, 1, "Accepted"),
-        "the acceptance waits for the disk of 2"
-    );
+    assert!(!cluster.has_message(2, 1, "Accepted"), "the acceptance waits for the disk of 2");
     cluster.sync(2);
     cluster.deliver(2, 1, "Accepted");
-    assert_eq!(
-        cluster.chosen_value(1, token),
-        None,
-        "one acceptance on disk is not a quorum"
-    );
+    assert_eq!(cluster.chosen_value(1, token), None, "one acceptance on disk is not a quorum");
     cluster.sync(1);
     assert_eq!(cluster.chosen_value(1, token), Some(&b"x"[..]));
 }
@@ -114,10 +91,7 @@ fn px_01_a_promise_survives_a_crash() {
     cluster.inject_message(1, 2, prepare(1, 1));
     cluster.syncs_immediately = false;
     cluster.inject_message(3, 2, prepare(2, 3));
-    assert!(
-        !cluster.has_message(2, 3, "Promise"),
-        "no promise leaves before its sync"
-    );
+    assert!(!cluster.has_message(2, 3, "Promise"), "no promise leaves before its sync");
     cluster.sync(2);
     cluster.deliver(2, 3, "Promise");
     cluster.syncs_immediately = true;
@@ -165,10 +139,7 @@ fn px_03_a_restarted_proposer_never_uses_a_ballot_twice() {
     let token = cluster.propose(1, "y");
     cluster.inject_message(2, 1, promise(1, 1, None));
     cluster.inject_message(3, 1, promise(1, 1, None));
-    assert!(
-        !cluster.has_message(1, 2, "Accept"),
-        "promises to the run before count for nothing"
-    );
+    assert!(!cluster.has_message(1, 2, "Accept"), "promises to the run before count for nothing");
     cluster.receive(1, 2, stale_prepare);
     cluster.settle();
     assert!(cluster.fire_timer(1, Timer::Retry) || cluster.chosen_value(1, token).is_some());
@@ -187,10 +158,7 @@ fn px_03_one_ballot_carries_one_value() {
     let status = consensus_core::Protocol::status(&cluster[2].protocol);
     assert_eq!(status.refused.second_values, 1);
     cluster.inject_message(1, 2, accept(1, 1, "x"));
-    assert!(
-        cluster.has_message(2, 1, "Accepted"),
-        "a repeat of the first gets a response"
-    );
+    assert!(cluster.has_message(2, 1, "Accepted"), "a repeat of the first gets a response");
 }
 
 /// PX-05: a quorum is a set of acceptors; a duplicate changes nothing.
@@ -240,10 +208,7 @@ fn px_06_the_highest_ballot_decides_the_value() {
         cluster.network.clear();
         cluster.syncs_immediately = false;
         cluster.propose(1, "z");
-        assert!(
-            cluster.fire_timer(1, Timer::Retry),
-            "it was the turn of node 5"
-        );
+        assert!(cluster.fire_timer(1, Timer::Retry), "it was the turn of node 5");
         for to in 2..=5 {
             cluster.deliver(1, to, "Prepare");
             cluster.sync(to);
@@ -281,10 +246,7 @@ fn px_07_accept_raises_the_promise() {
     cluster.crash(1);
     cluster.network.clear();
     cluster.inject_message(4, 1, accept(1, 4, "x"));
-    assert!(
-        cluster.has_message(1, 4, "Reject"),
-        "the raised promise is durable"
-    );
+    assert!(cluster.has_message(1, 4, "Reject"), "the raised promise is durable");
 }
 
 /// PX-09: a value is learned from one quorum at one ballot, not from a sum over ballots.
@@ -298,11 +260,8 @@ fn px_09_acceptances_of_different_ballots_are_not_added_up() {
     }
     cluster.deliver(1, 2, "Accept");
     let delayed_acceptance = cluster.deliver(2, 1, "Accepted"); // Two of five: 1 and 2.
-    let rejection = Message::Reject {
-        instance: instance(1),
-        ballot: ballot(1, 1),
-        promised: ballot(1, 5),
-    };
+    let rejection =
+        Message::Reject { instance: instance(1), ballot: ballot(1, 1), promised: ballot(1, 5) };
     for from in [3, 4, 5] {
         cluster.inject_message(from, 1, rejection.clone());
     }
@@ -326,14 +285,8 @@ fn px_09_acceptances_of_different_ballots_are_not_added_up() {
 /// Plays duelling proposers: each one's prepare reaches the acceptors between the other's prepare
 /// and accept. Returns the number of rounds until a value was chosen, at most `max_rounds`.
 fn run_duel(backoff: Backoff, max_rounds: usize) -> Option<usize> {
-    let mut cluster = cluster_with(
-        3,
-        Options {
-            backoff,
-            give_up: GiveUp::FirstReject,
-            ..Options::default()
-        },
-    );
+    let mut cluster =
+        cluster_with(3, Options { backoff, give_up: GiveUp::FirstReject, ..Options::default() });
     let tokens = [cluster.propose(1, "x"), cluster.propose(2, "y")];
     for round in 0..max_rounds {
         let (proposer, rival) = if round % 2 == 0 { (1, 2) } else { (2, 1) };
@@ -363,14 +316,9 @@ fn run_duel(backoff: Backoff, max_rounds: usize) -> Option<usize> {
         while cluster.has_message(3, rival, "Accepted") {
             cluster.deliver(3, rival, "Accepted");
         }
-        cluster
-            .network
-            .retain(|(from, to, _)| *to == 3 || *from == 3);
-        let has_decided = |node: u16| {
-            cluster
-                .chosen_value(node, tokens[usize::from(node) - 1])
-                .is_some()
-        };
+        cluster.network.retain(|(from, to, _)| *to == 3 || *from == 3);
+        let has_decided =
+            |node: u16| cluster.chosen_value(node, tokens[usize::from(node) - 1]).is_some();
         if has_decided(1) || has_decided(2) {
             return Some(round);
         }
@@ -389,10 +337,8 @@ fn run_duel(backoff: Backoff, max_rounds: usize) -> Option<usize> {
 #[test]
 fn px_10_duelling_proposers_need_a_back_off() {
     assert_eq!(run_duel(Backoff::None, 1000), None);
-    let exponential_backoff = Backoff::Exponential {
-        base: Duration::from_millis(1),
-        cap: Duration::from_millis(64),
-    };
+    let exponential_backoff =
+        Backoff::Exponential { base: Duration::from_millis(1), cap: Duration::from_millis(64) };
     assert!(run_duel(exponential_backoff, 10).is_some());
 }
 
@@ -421,11 +367,8 @@ fn px_11_a_later_proposer_completes_the_chosen_value() {
 fn px_14_quorums_that_need_not_meet_are_rejected() {
     let members = Members::new((1..=4).map(NodeId)).expect("distinct");
     let config = |phase1_size, phase2_size| {
-        let options = Options {
-            phase1: Some(phase1_size),
-            phase2: Some(phase2_size),
-            ..Options::default()
-        };
+        let options =
+            Options { phase1: Some(phase1_size), phase2: Some(phase2_size), ..Options::default() };
         Config::new(NodeId(1), members.clone(), options)
     };
     assert!(matches!(config(2, 2), Err(ConfigError::Quorums(_))));
@@ -438,14 +381,8 @@ fn px_14_quorums_that_need_not_meet_are_rejected() {
 /// Phase 2 quorums may be smaller than a majority if phase 1 quorums are larger [Howard16].
 #[test]
 fn flexible_quorums_decide_with_two_of_four() {
-    let mut cluster = cluster_with(
-        4,
-        Options {
-            phase1: Some(3),
-            phase2: Some(2),
-            ..Options::default()
-        },
-    );
+    let mut cluster =
+        cluster_with(4, Options { phase1: Some(3), phase2: Some(2), ..Options::default() });
     let token = cluster.propose(1, "x");
     for peer in [2, 3] {
         assert!(!cluster.has_message(1, 2, "Accept"));
@@ -468,10 +405,8 @@ fn px_15_extreme_and_foreign_ballots_are_rejected() {
     cluster.inject_message(1, 2, prepare(5, 3));
     cluster.inject_message(1, 2, accept(5, 3, "x"));
     cluster.inject_message(9, 2, prepare(5, 9));
-    let max_version_prepare = Message::Prepare {
-        instance: instance(u64::MAX),
-        ballot: ballot(1, 1),
-    };
+    let max_version_prepare =
+        Message::Prepare { instance: instance(u64::MAX), ballot: ballot(1, 1) };
     cluster.inject_message(1, 2, max_version_prepare);
     assert!(cluster.network.is_empty(), "{:?}", cluster.network);
     let rejection_counts = consensus_core::Protocol::status(&cluster[2].protocol).refused;
@@ -502,15 +437,9 @@ fn px_15_exhausted_ballots_cause_a_rejection() {
     let mut cluster = cluster(3);
     cluster.inject_message(1, 2, prepare(Ballot::ROUND_LIMIT - 1, 1));
     let token = cluster.propose(2, "x");
-    assert!(
-        cluster.fire_timer(2, Timer::Retry),
-        "it was the turn of node 1"
-    );
+    assert!(cluster.fire_timer(2, Timer::Retry), "it was the turn of node 1");
     let reason = Reason::Exhausted;
-    assert_eq!(
-        cluster.event_for(2, token),
-        Some(&Event::Rejected { token, reason })
-    );
+    assert_eq!(cluster.event_for(2, token), Some(&Event::Rejected { token, reason }));
 }
 
 /// PX-17: ballots of the same round are ordered by their owners.
@@ -523,11 +452,7 @@ fn px_17_ballots_of_one_round_are_ordered_by_node() {
     let reject = cluster.take_message(3, 1, "Reject");
     assert_eq!(
         reject,
-        Message::Reject {
-            instance: instance(1),
-            ballot: ballot(5, 1),
-            promised: ballot(5, 2)
-        }
+        Message::Reject { instance: instance(1), ballot: ballot(5, 1), promised: ballot(5, 2) }
     );
 }
 
@@ -541,10 +466,7 @@ fn permutations(count: usize) -> Vec<Vec<usize>> {
         order.insert(position, count - 1);
         order
     };
-    let insertions = |order: &Vec<usize>| {
-        (0..count)
-            .map(|position| insert(order, position))
-            .collect::<Vec<_>>()
-    };
+    let insertions =
+        |order: &Vec<usize>| (0..count).map(|position| insert(order, position)).collect::<Vec<_>>();
     shorter_orders.iter().flat_map(insertions).collect()
 }

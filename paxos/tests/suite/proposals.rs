@@ -23,10 +23,7 @@ fn a_rejected_proposer_outranks_immediately() {
     assert!(cluster.fire_timer(1, Timer::Retry));
     cluster.settle();
     assert_eq!(cluster.chosen_value(1, token), Some(&b"x"[..]));
-    assert_eq!(
-        consensus_core::Protocol::status(&cluster[1].protocol).rounds,
-        2
-    );
+    assert_eq!(consensus_core::Protocol::status(&cluster[1].protocol).rounds, 2);
 }
 
 /// Lost messages are sent again, and repeats of everything do no harm [Lamport01 §2.1: messages can
@@ -92,20 +89,13 @@ fn a_long_proposal_that_needs_a_lost_node_restarts() {
     cluster.deliver(1, 2, "Prepare");
     cluster.deliver(2, 1, "Promise");
     cluster.input(1, Input::Unreachable(NodeId(3)));
-    assert!(
-        !cluster.has_message(1, 2, "Prepare"),
-        "node 2 may accept it yet"
-    );
+    assert!(!cluster.has_message(1, 2, "Prepare"), "node 2 may accept it yet");
     cluster.input(1, Input::Unreachable(NodeId(2)));
     cluster.network.clear();
     assert_eq!(count_retransmissions(&mut cluster, Timer::Resend), 100);
     cluster.deliver(1, 2, "Prepare");
     cluster.deliver(2, 1, "Promise");
-    assert_eq!(
-        count_retransmissions(&mut cluster, Timer::Resend),
-        3,
-        "the value is long"
-    );
+    assert_eq!(count_retransmissions(&mut cluster, Timer::Resend), 3, "the value is long");
     cluster.settle();
     assert!(cluster.chosen_value(1, token).is_some());
 }
@@ -113,23 +103,14 @@ fn a_long_proposal_that_needs_a_lost_node_restarts() {
 /// Attempts are unbounded unless a limit is configured.
 #[test]
 fn a_bounded_proposer_gives_up_as_undecided() {
-    let mut cluster = cluster_with(
-        3,
-        Options {
-            attempts: Some(3),
-            ..Options::default()
-        },
-    );
+    let mut cluster = cluster_with(3, Options { attempts: Some(3), ..Options::default() });
     let token = cluster.propose(1, "x");
     for _ in 0..2 {
         assert!(cluster.fire_timer(1, Timer::Resend));
         assert_eq!(cluster.event_for(1, token), None);
     }
     assert!(cluster.fire_timer(1, Timer::Resend));
-    assert_eq!(
-        cluster.event_for(1, token),
-        Some(&Event::Undecided { token })
-    );
+    assert_eq!(cluster.event_for(1, token), Some(&Event::Undecided { token }));
     assert!(cluster[1].timers.is_empty());
 }
 
@@ -139,20 +120,11 @@ fn every_prefix_of_a_log_is_a_legal_state() {
     let record = |round, value: Option<&str>| {
         let (instance, ballot) = (instance(1), ballot(round, 2));
         match value {
-            Some(value) => Record::Accepted {
-                instance,
-                ballot,
-                value: bytes(value),
-            },
+            Some(value) => Record::Accepted { instance, ballot, value: bytes(value) },
             None => Record::Promised { instance, ballot },
         }
     };
-    let log = [
-        record(1, None),
-        record(1, Some("x")),
-        record(3, None),
-        record(3, Some("y")),
-    ];
+    let log = [record(1, None), record(1, Some("x")), record(3, None), record(3, Some("y"))];
     let members = Members::new((1..=3).map(NodeId)).expect("distinct");
     let config = Config::new(NodeId(1), members, Options::default()).expect("valid");
     for prefix_len in 0..=log.len() {
@@ -188,29 +160,17 @@ fn a_cancelled_proposal_gets_no_response() {
     cluster.settle();
     assert_eq!(cluster.event_for(1, token), None);
     assert!(cluster[1].timers.is_empty());
-    assert_eq!(
-        consensus_core::Protocol::status(&cluster[1].protocol).proposals,
-        0
-    );
+    assert_eq!(consensus_core::Protocol::status(&cluster[1].protocol).proposals, 0);
 }
 
 /// The number of concurrent proposals is bounded, and version zero is invalid.
 #[test]
 fn too_many_proposals_and_version_zero_are_rejected() {
-    let mut cluster = cluster_with(
-        3,
-        Options {
-            running_max: 1,
-            ..Options::default()
-        },
-    );
+    let mut cluster = cluster_with(3, Options { running_max: 1, ..Options::default() });
     cluster.propose(1, "x");
     let make_rejection = |reason| move |token| Event::Rejected { token, reason };
     let token = cluster.read(1);
-    assert_eq!(
-        cluster.event_for(1, token),
-        Some(&make_rejection(Reason::Busy)(token))
-    );
+    assert_eq!(cluster.event_for(1, token), Some(&make_rejection(Reason::Busy)(token)));
     let token = cluster.propose_version(1, 0, "x");
     let expected_event = make_rejection(Reason::NoSuchVersion)(token);
     assert_eq!(cluster.event_for(1, token), Some(&expected_event));
@@ -222,18 +182,12 @@ fn learners_report_a_chosen_value_once() {
     let mut cluster = cluster(3);
     cluster.propose(1, "x");
     cluster.settle();
-    let duplicate = Message::Chosen {
-        instance: instance(1),
-        ballot: ballot(1, 1),
-        value: Some(bytes("x")),
-    };
+    let duplicate =
+        Message::Chosen { instance: instance(1), ballot: ballot(1, 1), value: Some(bytes("x")) };
     cluster.receive(1, 2, duplicate);
     let expected_event = Event::Chosen {
         token: None,
-        instance: Instance {
-            key: bytes("k"),
-            version: Version(1),
-        },
+        instance: Instance { key: bytes("k"), version: Version(1) },
         value: bytes("x"),
     };
     for node in [2, 3] {

@@ -25,9 +25,8 @@ impl Log {
     }
 
     fn delete_released(&mut self) {
-        while let Some((_, record_bytes)) = self
-            .record_sizes
-            .pop_front_if(|(lsn, _)| *lsn < self.released_lsn)
+        while let Some((_, record_bytes)) =
+            self.record_sizes.pop_front_if(|(lsn, _)| *lsn < self.released_lsn)
         {
             self.total_bytes -= record_bytes;
         }
@@ -55,8 +54,7 @@ impl Node {
         let mut outlet = ReleaseRecorder(self.log.released_lsn);
         let (paxos, log) = (&mut self.paxos, &mut self.log);
         let write = |lsn, record| log.write(lsn, &record);
-        self.stepper
-            .settle(paxos, Time::ZERO, [input], &mut outlet, write);
+        self.stepper.settle(paxos, Time::ZERO, [input], &mut outlet, write);
         self.log.released_lsn = outlet.0;
         self.log.delete_released();
     }
@@ -68,11 +66,7 @@ impl Node {
                 key: key.to_be_bytes().to_vec().into(),
                 version: Version(version),
             },
-            ballot: Ballot {
-                round: 1,
-                node: from,
-                boot: Boot(1),
-            },
+            ballot: Ballot { round: 1, node: from, boot: Boot(1) },
             value: value.clone(),
         };
         self.input(Input::Receive { from, message });
@@ -114,8 +108,5 @@ fn a_steady_writer_does_not_outrun_the_pass_over_cold_keys() {
         }
     }
     assert!(pass_count > 2, "{pass_count} passes");
-    assert!(
-        peak_log_bytes < 4 * live_bytes,
-        "{peak_log_bytes} bytes, {live_bytes} are alive"
-    );
+    assert!(peak_log_bytes < 4 * live_bytes, "{peak_log_bytes} bytes, {live_bytes} are alive");
 }

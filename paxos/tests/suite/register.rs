@@ -106,11 +106,7 @@ fn a_promise_for_the_next_version_hides_nothing() {
     let token = cluster.read(3);
     cluster.deliver(3, 2, "Query");
     cluster.deliver(2, 3, "Report");
-    assert_eq!(
-        cluster.event_for(3, token),
-        None,
-        "one old report may be older than the choice"
-    );
+    assert_eq!(cluster.event_for(3, token), None, "one old report may be older than the choice");
     cluster.settle_without(&[1]);
     assert_eq!(cluster.read_result(3, token), Some((1, &b"x"[..])));
 }
@@ -128,9 +124,7 @@ fn a_read_does_not_mix_reports_from_before_a_choice() {
     cluster.deliver(3, 1, "Promise");
     cluster.deliver(1, 3, "Accept");
     cluster.deliver(3, 1, "Accepted");
-    cluster
-        .network
-        .retain(|(.., message)| matches!(message, Message::Query { .. }));
+    cluster.network.retain(|(.., message)| matches!(message, Message::Query { .. }));
     cluster.propose_version(1, 2, "y");
     cluster.deliver(1, 2, "Prepare");
     cluster.deliver(3, 2, "Query");
@@ -158,18 +152,10 @@ fn an_older_version_is_superseded() {
     cluster.settle();
     assert_eq!(
         cluster.event_for(3, token),
-        Some(&Event::Superseded {
-            token,
-            instance: instance(1),
-            by: Version(2),
-            offered: false
-        })
+        Some(&Event::Superseded { token, instance: instance(1), by: Version(2), offered: false })
     );
     let token = cluster.propose(1, "z");
-    assert!(matches!(
-        cluster.event_for(1, token),
-        Some(Event::Superseded { .. })
-    ));
+    assert!(matches!(cluster.event_for(1, token), Some(Event::Superseded { .. })));
 }
 
 /// A proposer of a version whose outcome is known gets that outcome immediately.
@@ -191,10 +177,7 @@ fn a_late_proposer_is_told_the_chosen_value() {
 /// released. A node that recovers from the remainder has the same state.
 #[test]
 fn a_reclaimed_log_recovers_to_the_same_state() {
-    let options = paxos::Options {
-        reclaim_step: 2,
-        ..paxos::Options::default()
-    };
+    let options = paxos::Options { reclaim_step: 2, ..paxos::Options::default() };
     let mut cluster = cluster_with(3, options);
     for version in 1..=20 {
         cluster.propose_version(1, version, &format!("value {version}"));
@@ -232,20 +215,14 @@ fn a_reclaimed_log_recovers_to_the_same_state() {
     cluster.settle_without(&[3]);
     assert_eq!(cluster.read_result(1, token), Some((20, &b"value 20"[..])));
     let key_count = |paxos: &paxos::Paxos| consensus_core::Protocol::status(paxos).keys;
-    assert_eq!(
-        key_count(&cluster[1].protocol),
-        key_count(&state_before_crash)
-    );
+    assert_eq!(key_count(&cluster[1].protocol), key_count(&state_before_crash));
 }
 
 /// The log grows during a pass, and each time asks to reclaim more. Registers visited earlier have
 /// not been rewritten up to the new limit.
 #[test]
 fn a_reclaim_pass_keeps_its_original_limit_when_the_limit_is_raised() {
-    let options = paxos::Options {
-        reclaim_step: 1,
-        ..paxos::Options::default()
-    };
+    let options = paxos::Options { reclaim_step: 1, ..paxos::Options::default() };
     let mut cluster = cluster_with(1, options);
     let mut record_lsns = Vec::new();
     // A pass visits registers in the order of their creation, so "a" is first but has the newest
@@ -274,16 +251,9 @@ fn a_reclaim_pass_keeps_its_original_limit_when_the_limit_is_raised() {
                 |(_, record)| matches!(record, paxos::Record::Accepted { instance, .. } if instance.key == bytes(key)),
             )
         };
-        assert!(
-            ["a", "b", "c"].into_iter().all(is_on_disk),
-            "{:#?}",
-            cluster[1].disk
-        );
+        assert!(["a", "b", "c"].into_iter().all(is_on_disk), "{:#?}", cluster[1].disk);
     }
-    assert!(
-        cluster[1].released > record_lsns[3],
-        "and in the end it is done"
-    );
+    assert!(cluster[1].released > record_lsns[3], "and in the end it is done");
 }
 
 /// A register is rewritten as its acceptance followed by the higher promise. A crash between the
@@ -298,25 +268,16 @@ fn a_partially_rewritten_register_retains_its_promise_record() {
         ballot: ballot(1, 2),
         value: bytes("v"),
     };
-    let promised_record = paxos::Record::Promised {
-        instance: instance(1),
-        ballot: ballot(5, 3),
-    };
+    let promised_record = paxos::Record::Promised { instance: instance(1), ballot: ballot(5, 3) };
     let lsn = consensus_core::Lsn;
-    let records = [
-        accepted_record(),
-        promised_record.clone(),
-        accepted_record(),
-    ];
+    let records = [accepted_record(), promised_record.clone(), accepted_record()];
     cluster.node(1).disk = (1..).map(lsn).zip(records).collect();
     cluster.crash(1);
     cluster.input(1, Input::Reclaim(lsn(3)));
     let node = &cluster[1];
     let retained_records = node.disk.iter().filter(|(lsn, _)| **lsn >= node.released);
     assert!(
-        retained_records
-            .into_iter()
-            .any(|(_, record)| *record == promised_record),
+        retained_records.into_iter().any(|(_, record)| *record == promised_record),
         "{:#?}",
         node.disk
     );
@@ -334,22 +295,14 @@ fn a_read_continues_when_the_version_it_completed_is_outdated() {
     cluster.propose(1, "x");
     deliver_all(
         &mut cluster,
-        &[
-            (1, 2, "Prepare"),
-            (2, 1, "Promise"),
-            (1, 2, "Accept"),
-            (2, 1, "Accepted"),
-        ],
+        &[(1, 2, "Prepare"), (2, 1, "Promise"), (1, 2, "Accept"), (2, 1, "Accepted")],
     );
     // No other node learns that it was chosen.
     cluster.network.clear();
     let token = cluster.read(3);
     deliver_all(&mut cluster, &[(3, 2, "Query"), (2, 3, "Report")]);
     assert!(cluster.fire_timer(3, Timer::Ask));
-    deliver_all(
-        &mut cluster,
-        &[(3, 2, "Prepare"), (2, 3, "Promise"), (3, 2, "Accept")],
-    );
+    deliver_all(&mut cluster, &[(3, 2, "Prepare"), (2, 3, "Promise"), (3, 2, "Accept")]);
     cluster.propose_version(1, 2, "y");
     deliver_all(
         &mut cluster,
@@ -363,10 +316,7 @@ fn a_read_continues_when_the_version_it_completed_is_outdated() {
     );
     cluster.crash(1);
     cluster.network.clear();
-    assert!(
-        cluster.fire_timer(3, Timer::Ask),
-        "nothing would ever end this read"
-    );
+    assert!(cluster.fire_timer(3, Timer::Ask), "nothing would ever end this read");
     cluster.settle();
     assert_eq!(cluster.read_result(3, token), Some((2, &b"y"[..])));
 }
@@ -387,25 +337,16 @@ fn a_forgotten_instance_is_still_superseded() {
     cluster.settle();
     assert_eq!(cluster.read_result(1, token), Some((2, &b"y"[..])));
     let token = cluster.propose(1, "z");
-    assert!(matches!(
-        cluster.event_for(1, token),
-        Some(Event::Superseded { .. })
-    ));
+    assert!(matches!(cluster.event_for(1, token), Some(Event::Superseded { .. })));
 }
 
 /// Every message and record decodes to the encoded value; no prefix and no extension of its bytes
 /// decodes at all.
 #[test]
 fn messages_and_records_survive_the_wire() {
-    let acceptance = || paxos::Acceptance {
-        ballot: ballot(u64::MAX, u16::MAX),
-        value: bytes("value"),
-    };
-    let read_id = paxos::ReadId {
-        boot: consensus_core::Boot(u32::MAX),
-        number: 300,
-        round: 1,
-    };
+    let acceptance =
+        || paxos::Acceptance { ballot: ballot(u64::MAX, u16::MAX), value: bytes("value") };
+    let read_id = paxos::ReadId { boot: consensus_core::Boot(u32::MAX), number: 300, round: 1 };
     let instance = || instance(1 << 40);
     let (first_ballot, key) = (ballot(1, 1), || bytes("key"));
     let mut messages = vec![
@@ -414,26 +355,12 @@ fn messages_and_records_survive_the_wire() {
         promise(7, 2, Some((6, 1, ""))),
         accept(1, 1, "value"),
         accepted(1, 1),
-        Message::Reject {
-            instance: instance(),
-            ballot: first_ballot,
-            promised: ballot(2, 2),
-        },
-        Message::Superseded {
-            instance: instance(),
-            by: Version(u64::MAX),
-        },
-        Message::Query {
-            key: key(),
-            read: read_id,
-        },
+        Message::Reject { instance: instance(), ballot: first_ballot, promised: ballot(2, 2) },
+        Message::Superseded { instance: instance(), by: Version(u64::MAX) },
+        Message::Query { key: key(), read: read_id },
     ];
     for value in [None, Some(bytes("")), Some(bytes("v"))] {
-        messages.push(Message::Chosen {
-            instance: instance(),
-            ballot: first_ballot,
-            value,
-        });
+        messages.push(Message::Chosen { instance: instance(), ballot: first_ballot, value });
     }
     for (accepted, chosen) in [(None, false), (Some((Version(3), acceptance())), true)] {
         messages.push(Message::Report {
@@ -446,10 +373,7 @@ fn messages_and_records_survive_the_wire() {
     }
     messages.iter().for_each(assert_round_trips);
     let records = [
-        paxos::Record::Promised {
-            instance: instance(),
-            ballot: first_ballot,
-        },
+        paxos::Record::Promised { instance: instance(), ballot: first_ballot },
         paxos::Record::Accepted {
             instance: instance(),
             ballot: first_ballot,

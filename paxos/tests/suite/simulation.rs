@@ -6,18 +6,12 @@ use paxos::Paxos;
 /// A wrong configuration is a violation and not a panic.
 #[test]
 fn options_that_do_not_fit_are_reported() {
-    let settings = Settings {
-        nodes: Some(4),
-        ..Settings::default()
-    };
+    let settings = Settings { nodes: Some(4), ..Settings::default() };
     let adjust_options = |options: &mut paxos::Options| {
         (options.phase1, options.phase2) = (Some(2), Some(2));
     };
     let violation = run_with::<Paxos>(1, &settings, &adjust_options, None).violation;
-    assert_eq!(
-        violation.map(|violation| violation.property),
-        Some("configuration")
-    );
+    assert_eq!(violation.map(|violation| violation.property), Some("configuration"));
 }
 
 #[cfg(feature = "faults")]
@@ -42,11 +36,7 @@ mod planted {
             // messages scarce.
             PlantedBug::BallotReused => {
                 let faults = FaultKind::list("slowdisk,lost,drop,mute").expect("known kinds");
-                let settings = Settings {
-                    nodes: Some(3),
-                    faults,
-                    ..Settings::default()
-                };
+                let settings = Settings { nodes: Some(3), faults, ..Settings::default() };
                 return (1_500, settings);
             }
         };
@@ -75,30 +65,19 @@ mod planted {
             .into_iter()
             .find(|outcome| outcome.violation.is_some())
             .expect("a bug is planted");
-        let minimal_failure = minimise(&Settings::default(), &|settings| {
-            rerun(first_failure.seed, settings)
-        })
-        .expect("the seed fails again");
+        let minimal_failure =
+            minimise(&Settings::default(), &|settings| rerun(first_failure.seed, settings))
+                .expect("the seed fails again");
         let replay_command = minimal_failure.replay("paxos");
         println!(
             "{replay_command}\n{} runs, {} events instead of {}",
             minimal_failure.tried, minimal_failure.outcome.events, first_failure.events
         );
-        let violated_property = |outcome: &Outcome| {
-            outcome
-                .violation
-                .as_ref()
-                .map(|violation| violation.property)
-        };
-        assert_eq!(
-            violated_property(&minimal_failure.outcome),
-            violated_property(&first_failure)
-        );
+        let violated_property =
+            |outcome: &Outcome| outcome.violation.as_ref().map(|violation| violation.property);
+        assert_eq!(violated_property(&minimal_failure.outcome), violated_property(&first_failure));
         assert!(minimal_failure.outcome.events <= first_failure.events);
-        assert!(
-            minimal_failure.settings.faults.len() < 12,
-            "{replay_command}"
-        );
+        assert!(minimal_failure.settings.faults.len() < 12, "{replay_command}");
         assert!(
             replay_command.starts_with("cargo xtask sim --algorithm paxos --seed "),
             "{replay_command}"

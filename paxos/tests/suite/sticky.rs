@@ -12,10 +12,7 @@ use consensus_core::{
 use paxos::{Backoff, GiveUp, Message, Options, Paxos, Record};
 
 fn sticky_options() -> Options {
-    Options {
-        backoff: Backoff::STICKY,
-        ..Options::default()
-    }
+    Options { backoff: Backoff::STICKY, ..Options::default() }
 }
 
 /// Writes `version` through node 1. Returns whether it skipped phase 1.
@@ -36,38 +33,20 @@ fn the_option_requires_turns() {
     assert_eq!(parsed_options, Options::default());
     let result =
         options::apply::<Paxos>(&mut parsed_options, [("sticky", "on"), ("backoff", "none")]);
-    assert!(
-        result
-            .unwrap_err()
-            .to_string()
-            .contains("requires backoff=turns")
-    );
+    assert!(result.unwrap_err().to_string().contains("requires backoff=turns"));
 }
 
 #[test]
 fn the_round_0_claim_ends_on_restart_or_a_competing_prepare() {
     let mut cluster = cluster_with(3, sticky_options());
-    assert_eq!(
-        [1, 2, 3].map(|version| skips_phase_1(&mut cluster, version)),
-        [false, true, true]
-    );
+    assert_eq!([1, 2, 3].map(|version| skips_phase_1(&mut cluster, version)), [false, true, true]);
     (1..=3).for_each(|node| cluster.crash(node));
     let token = cluster.read(2);
     cluster.settle();
-    assert_eq!(
-        cluster.read_result(2, token),
-        Some((3, &b"x"[..])),
-        "round 0 is recovered"
-    );
-    assert_eq!(
-        [4, 5].map(|version| skips_phase_1(&mut cluster, version)),
-        [false, true]
-    );
+    assert_eq!(cluster.read_result(2, token), Some((3, &b"x"[..])), "round 0 is recovered");
+    assert_eq!([4, 5].map(|version| skips_phase_1(&mut cluster, version)), [false, true]);
     cluster.inject_message(2, 1, prepare(1, 2));
-    assert_eq!(
-        [6, 7].map(|version| skips_phase_1(&mut cluster, version)),
-        [false, true]
-    );
+    assert_eq!([6, 7].map(|version| skips_phase_1(&mut cluster, version)), [false, true]);
 }
 
 /// A node without the option responds to the negotiation exactly as release 0.1.2 does.
@@ -88,15 +67,9 @@ fn round_0_is_used_only_while_every_member_is_sticky() {
     restart_with(&mut cluster, sticky_options());
     assert!(skips_phase_1(&mut cluster, 6));
     restart_with(&mut cluster, Options::default());
-    assert!(
-        skips_phase_1(&mut cluster, 7),
-        "a peer that is merely down ends nothing"
-    );
+    assert!(skips_phase_1(&mut cluster, 7), "a peer that is merely down ends nothing");
     assert!(!skips_phase_1(&mut cluster, 8));
-    assert_eq!(
-        cluster[3].protocol.status().refused,
-        paxos::Refused::default()
-    );
+    assert_eq!(cluster[3].protocol.status().refused, paxos::Refused::default());
 }
 
 #[test]
@@ -108,12 +81,8 @@ fn seeds_keep_every_guarantee() {
 /// The application's duty: no node works on version 2 before some node was told of version 1.
 fn respects_succession(state: &State<Paxos>) -> bool {
     let is_for_version_2 = |message: &Message| matches!(message, Message::Prepare { instance, .. } | Message::Accept { instance, .. } if instance.version == Version(2));
-    state
-        .told()
-        .any(|(_, event)| matches!(event, Event::Chosen { .. }))
-        || !state
-            .network()
-            .any(|envelope| is_for_version_2(&envelope.message))
+    state.told().any(|(_, event)| matches!(event, Event::Chosen { .. }))
+        || !state.network().any(|envelope| is_for_version_2(&envelope.message))
 }
 
 fn uses_round_0(state: &State<Paxos>) -> bool {
@@ -128,16 +97,9 @@ fn model(
     crashes_max: u8,
     proposals: &[(u16, u64)],
 ) -> World<Paxos> {
-    let options = Options {
-        thrifty: true,
-        give_up: GiveUp::FirstReject,
-        ..options
-    };
+    let options = Options { thrifty: true, give_up: GiveUp::FirstReject, ..options };
     let members = Members::new((1..=node_count).map(NodeId)).unwrap();
-    let bounds = Bounds {
-        crashes: crashes_max,
-        ..Bounds::default()
-    };
+    let bounds = Bounds { crashes: crashes_max, ..Bounds::default() };
     let mut world = World::<Paxos>::new(&options, &members, bounds).unwrap();
     for (token, (node, version)) in (1..).zip(proposals) {
         let request = Request::Propose {
@@ -156,11 +118,7 @@ fn model(
 
 /// Either of two nodes can choose a value alone, once both have promised.
 fn with_flexible_quorums(options: Options) -> Options {
-    Options {
-        phase1: Some(2),
-        phase2: Some(1),
-        ..options
-    }
+    Options { phase1: Some(2), phase2: Some(1), ..options }
 }
 
 const TWO_DUELS: [(u16, u64); 4] = [(1, 1), (2, 1), (1, 2), (2, 2)];
@@ -186,20 +144,13 @@ fn round_0_agrees_with_a_competitor_in_every_order() {
 
 #[test]
 fn round_0_has_one_value_although_its_owner_cancels_or_restarts() {
-    owner_cancels_model()
-        .explore()
-        .assert_complete("a cancellation", 100, &[]);
-    owner_restarts_model()
-        .explore()
-        .assert_complete("a restart", 500, &[]);
+    owner_cancels_model().explore().assert_complete("a cancellation", 100, &[]);
+    owner_restarts_model().explore().assert_complete("a restart", 500, &[]);
 }
 
 #[test]
 fn without_the_option_proposers_take_turns_and_never_use_round_0() {
-    for options in [
-        Options::default(),
-        with_flexible_quorums(Options::default()),
-    ] {
+    for options in [Options::default(), with_flexible_quorums(Options::default())] {
         let report = model(2, options, 0, &TWO_DUELS).explore();
         report.assert_complete("two versions in turns", 500, &["round 0 is used"]);
     }

@@ -71,9 +71,7 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
         let log = tracing_subscriber::fmt().with_writer(stderr);
         log.with_ansi(false).init();
         let store = Store::default();
-        let mut node = cluster
-            .start::<Raft, _>(NodeId(node.parse()?), store)
-            .await?;
+        let mut node = cluster.start::<Raft, _>(NodeId(node.parse()?), store).await?;
         node.keep_time(TICK_INTERVAL, |tick| encode(&Operation::Tick { tick }))?;
         return Ok(node.wait().await?);
     }
@@ -91,12 +89,8 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
         ["txn", _, ..] => transaction(&command[1..])?,
         ["list", prefix] => return list(&mut connect(&cluster).await?, prefix).await,
         ["watch", prefix] => return watch(&mut connect(&cluster).await?, prefix).await,
-        ["grant", seconds] => Operation::Grant {
-            ttl: parse_lease_ms(seconds)?,
-        },
-        ["keep", lease] => Operation::KeepAlive {
-            lease: lease.parse()?,
-        },
+        ["grant", seconds] => Operation::Grant { ttl: parse_lease_ms(seconds)? },
+        ["keep", lease] => Operation::KeepAlive { lease: lease.parse()? },
         _ => return Err(USAGE.into()),
     };
     print(execute(&mut connect(&cluster).await?, &operation).await?)
@@ -123,11 +117,7 @@ fn bytes(text: &str) -> bytes::Bytes {
 }
 
 fn put(key: &str, value: &str, lease: Option<u64>) -> Operation {
-    Operation::Put {
-        key: bytes(key),
-        value: bytes(value),
-        lease,
-    }
+    Operation::Put { key: bytes(key), value: bytes(value), lease }
 }
 
 fn transaction(mut parts: &[&str]) -> Result<Operation, Box<dyn Error>> {
@@ -153,11 +143,7 @@ fn transaction(mut parts: &[&str]) -> Result<Operation, Box<dyn Error>> {
             _ => return Err(USAGE.into()),
         };
     }
-    Ok(Operation::Transact {
-        compare: expected_revisions,
-        changes,
-        lease,
-    })
+    Ok(Operation::Transact { compare: expected_revisions, changes, lease })
 }
 
 async fn execute(session: &mut Session, operation: &Operation) -> Result<Outcome, Box<dyn Error>> {
@@ -174,10 +160,7 @@ fn print(outcome: Outcome) -> Result<(), Box<dyn Error>> {
         Outcome::Lease { lease } => println!("{lease}"),
         Outcome::List { entries } | Outcome::Page { entries, .. } => {
             for (key, value) in entries {
-                let (key, value) = (
-                    String::from_utf8_lossy(&key),
-                    String::from_utf8_lossy(&value),
-                );
+                let (key, value) = (String::from_utf8_lossy(&key), String::from_utf8_lossy(&value));
                 println!("{key} {value}");
             }
         }
@@ -214,19 +197,9 @@ async fn list(session: &mut Session, prefix: &str) -> Result<(), Box<dyn Error>>
     let (prefix, mut after_key) = (bytes(prefix), None);
     loop {
         let prefix = prefix.clone();
-        let page = execute(
-            session,
-            &Operation::Page {
-                prefix,
-                after: after_key,
-            },
-        )
-        .await?;
+        let page = execute(session, &Operation::Page { prefix, after: after_key }).await?;
         after_key = match &page {
-            Outcome::Page {
-                entries,
-                is_last: false,
-            } => entries.last().map(|(key, _)| key.clone()),
+            Outcome::Page { entries, is_last: false } => entries.last().map(|(key, _)| key.clone()),
             _ => None,
         };
         print(page)?;
@@ -242,14 +215,7 @@ async fn watch(session: &mut Session, prefix: &str) -> Result<(), Box<dyn Error>
     let mut after_revision = u64::MAX;
     loop {
         let prefix = bytes(prefix);
-        let outcome = execute(
-            session,
-            &Operation::Watch {
-                prefix,
-                after: after_revision,
-            },
-        )
-        .await?;
+        let outcome = execute(session, &Operation::Watch { prefix, after: after_revision }).await?;
         if let Outcome::Changes { revision, .. } = outcome {
             if after_revision == u64::MAX {
                 println!("watching from {revision}");

@@ -228,11 +228,7 @@ impl Store {
             None => self.entries.remove(&key),
         };
         self.revision = revision;
-        self.push_history(Change {
-            revision,
-            key,
-            value,
-        });
+        self.push_history(Change { revision, key, value });
         // Discard all changes of a revision together: an expiring lease deletes many keys.
         while (self.history.len() > HISTORY_CHANGES_MAX || self.history_bytes > HISTORY_BYTES_MAX)
             && let Some(oldest) = self.history.pop_front()
@@ -249,11 +245,7 @@ impl Store {
         // Key and value are slices of the command. The map retains the first copy of a key, which
         // would pin the first value in memory.
         let (key, value) = (Bytes::copy_from_slice(key), kept(value));
-        let entry = Entry {
-            value,
-            revision,
-            lease,
-        };
+        let entry = Entry { value, revision, lease };
         self.change(revision, key, Some(entry));
         Outcome::Done { revision }
     }
@@ -278,11 +270,8 @@ impl Store {
         for (key, value) in changes {
             // Copy the bytes: a slice would pin the values of all other keys in memory.
             let key = Bytes::copy_from_slice(&key);
-            let entry = value.map(|value| Entry {
-                value: Bytes::copy_from_slice(&value),
-                revision,
-                lease,
-            });
+            let entry =
+                value.map(|value| Entry { value: Bytes::copy_from_slice(&value), revision, lease });
             if entry.is_some() || self.entries.contains_key(&key) {
                 self.change(revision, key, entry);
             }
@@ -339,9 +328,7 @@ impl Store {
     fn page(&self, prefix: &Bytes, after_key: Option<&Bytes>) -> Outcome {
         let after_key = after_key.filter(|after_key| *after_key >= prefix);
         let start_bound = after_key.map_or(Bound::Included(prefix), Bound::Excluded);
-        let matching_entries = self
-            .entries
-            .range::<Bytes, _>((start_bound, Bound::Unbounded));
+        let matching_entries = self.entries.range::<Bytes, _>((start_bound, Bound::Unbounded));
         let matching_entries = matching_entries.take_while(|(key, _)| key.starts_with(prefix));
         let (mut entries, mut page_bytes) = (Vec::new(), 0);
         for (key, entry) in matching_entries {
@@ -359,10 +346,9 @@ impl Store {
     fn evaluate(&self, query: &Operation) -> Outcome {
         match query {
             Operation::Get { key } => match self.entries.get(key) {
-                Some(entry) => Outcome::Value {
-                    revision: entry.revision,
-                    value: entry.value.clone(),
-                },
+                Some(entry) => {
+                    Outcome::Value { revision: entry.revision, value: entry.value.clone() }
+                }
                 None => Outcome::Missing {},
             },
             Operation::List { prefix } => Outcome::List {
@@ -375,14 +361,10 @@ impl Store {
             },
             Operation::Page { prefix, after } => self.page(prefix, after.as_ref()),
             Operation::Watch { after, .. } if *after < self.compacted_revision => {
-                Outcome::Forgotten {
-                    revision: self.revision,
-                }
+                Outcome::Forgotten { revision: self.revision }
             }
             Operation::Watch { prefix, after } => {
-                let first_index = self
-                    .history
-                    .partition_point(|change| change.revision <= *after);
+                let first_index = self.history.partition_point(|change| change.revision <= *after);
                 let changes = self.history.range(first_index..);
                 Outcome::Changes {
                     revision: self.revision,
@@ -399,16 +381,10 @@ impl Store {
     fn execute(&mut self, revision: u64, operation: Operation) -> Outcome {
         match operation {
             Operation::Put { key, value, lease } => self.put(revision, &key, &value, lease),
-            Operation::CompareAndSwap {
-                key,
-                revision: expected_revision,
-                value,
-            } => {
+            Operation::CompareAndSwap { key, revision: expected_revision, value } => {
                 let current_revision = self.entries.get(&key).map_or(0, |entry| entry.revision);
                 if current_revision != expected_revision {
-                    return Outcome::Mismatch {
-                        revision: current_revision,
-                    };
+                    return Outcome::Mismatch { revision: current_revision };
                 }
                 self.put(revision, &key, &value, None)
             }
@@ -445,11 +421,9 @@ impl Store {
                 Outcome::Lease { lease }
             }
             Operation::Tick { tick } => self.tick(revision, tick),
-            Operation::Transact {
-                compare,
-                changes,
-                lease,
-            } => self.transact(revision, compare, changes, lease),
+            Operation::Transact { compare, changes, lease } => {
+                self.transact(revision, compare, changes, lease)
+            }
             query => self.evaluate(&query),
         }
     }
@@ -458,27 +432,10 @@ impl Store {
 /// A part of a snapshot.
 #[derive(Clone, Debug)]
 enum Piece {
-    Head {
-        clock: LogClock,
-        revision: u64,
-        compacted_revision: u64,
-    },
-    Lease {
-        id: u64,
-        ttl: u64,
-        ends: u64,
-    },
-    Entry {
-        key: Bytes,
-        value: Bytes,
-        revision: u64,
-        lease: Option<u64>,
-    },
-    Change {
-        revision: u64,
-        key: Bytes,
-        value: Option<Bytes>,
-    },
+    Head { clock: LogClock, revision: u64, compacted_revision: u64 },
+    Lease { id: u64, ttl: u64, ends: u64 },
+    Entry { key: Bytes, value: Bytes, revision: u64, lease: Option<u64> },
+    Change { revision: u64, key: Bytes, value: Option<Bytes> },
 }
 
 codec! {
@@ -534,11 +491,7 @@ impl StateMachine for Store {
             history,
             history_bytes: _,
         } = self.clone();
-        let head = Piece::Head {
-            clock,
-            revision,
-            compacted_revision,
-        };
+        let head = Piece::Head { clock, revision, compacted_revision };
         let leases = leases.into_iter().map(|(id, lease)| Piece::Lease {
             id,
             ttl: lease.ttl,
@@ -563,45 +516,20 @@ impl StateMachine for Store {
         *self = Self::default();
         for chunk in chunks {
             match Piece::decode(chunk).map_err(|_| "not a piece of a store")? {
-                Piece::Head {
-                    clock,
-                    revision,
-                    compacted_revision,
-                } => {
+                Piece::Head { clock, revision, compacted_revision } => {
                     (self.clock, self.revision, self.compacted_revision) =
                         (clock, revision, compacted_revision)
                 }
                 Piece::Lease { id, ttl, ends } => {
-                    self.leases.insert(
-                        id,
-                        Lease {
-                            ttl,
-                            expires_at: ends,
-                        },
-                    );
+                    self.leases.insert(id, Lease { ttl, expires_at: ends });
                 }
-                Piece::Entry {
-                    key,
-                    value,
-                    revision,
-                    lease,
-                } => {
-                    let entry = Entry {
-                        value: kept(&value),
-                        revision,
-                        lease,
-                    };
+                Piece::Entry { key, value, revision, lease } => {
+                    let entry = Entry { value: kept(&value), revision, lease };
                     self.entries.insert(Bytes::copy_from_slice(&key), entry);
                 }
-                Piece::Change {
-                    revision,
-                    key,
-                    value,
-                } => self.push_history(Change {
-                    revision,
-                    key,
-                    value,
-                }),
+                Piece::Change { revision, key, value } => {
+                    self.push_history(Change { revision, key, value })
+                }
             }
         }
         Ok(())

@@ -73,9 +73,7 @@ impl Tags {
         }
         // Repeated header lines form one list.
         let lines = headers.get_all(name).iter();
-        let lines: Vec<_> = lines
-            .map(|line| String::from_utf8_lossy(line.as_bytes()))
-            .collect();
+        let lines: Vec<_> = lines.map(|line| String::from_utf8_lossy(line.as_bytes())).collect();
         // `If-Match` uses strong comparison, in which a weak tag matches nothing.
         let tags = Self::parse_list(&lines.join(","), name == IF_NONE_MATCH);
         let format_error =
@@ -92,16 +90,11 @@ impl Tags {
         let mut versions = Vec::new();
         for _ in 0..TAGS_MAX {
             let after_weak_prefix = rest.strip_prefix("W/");
-            let (tag, after_tag) = after_weak_prefix
-                .unwrap_or(rest)
-                .strip_prefix('"')?
-                .split_once('"')?;
+            let (tag, after_tag) =
+                after_weak_prefix.unwrap_or(rest).strip_prefix('"')?.split_once('"')?;
             // Tags are compared as text. One that this store never issues, such as "07", is valid
             // and matches nothing.
-            let version = tag
-                .parse::<u64>()
-                .ok()
-                .filter(|number| number.to_string() == tag);
+            let version = tag.parse::<u64>().ok().filter(|number| number.to_string() == tag);
             versions.extend(version.filter(|_| accepts_weak || after_weak_prefix.is_none()));
             rest = after_tag.trim_start_matches(SEPARATORS);
             if rest.is_empty() {

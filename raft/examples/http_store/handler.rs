@@ -42,11 +42,7 @@ where
         ref method => {
             let text = format!("{method} is not supported\n");
             let rejection = response((StatusCode::METHOD_NOT_ALLOWED, text));
-            Ok(with_header(
-                rejection,
-                header::ALLOW,
-                "GET, HEAD, PUT, DELETE",
-            ))
+            Ok(with_header(rejection, header::ALLOW, "GET, HEAD, PUT, DELETE"))
         }
     };
     result.unwrap_or_else(response)
@@ -59,15 +55,11 @@ async fn read(
 ) -> Result<Response<String>, Rejection> {
     let condition = Condition::parse(&head.headers).map_err(bad_request)?;
     let after_version = query(head).map(|query| {
-        let version = query
-            .strip_prefix("after=")
-            .and_then(|text| text.parse().ok());
+        let version = query.strip_prefix("after=").and_then(|text| text.parse().ok());
         let usage_hint = "the only parameter is `after`, a version that was read before";
         version.ok_or_else(|| bad_request(usage_hint))
     });
-    let read_result = match changes
-        .read(group_client, &key(head), after_version.transpose()?)
-        .await
+    let read_result = match changes.read(group_client, &key(head), after_version.transpose()?).await
     {
         Ok(read_result) => read_result,
         Err(error) if error.is::<TooManyWaiters>() => {
@@ -127,28 +119,16 @@ async fn execute(
     loop {
         let read_result = group_client.read(&Get { key: key(head) }).await;
         let read_result = read_result.map_err(|error| failure(&Method::GET, &error.into()))?;
-        condition
-            .check(read_result.version)
-            .map_err(|_| precondition_failed())?;
+        condition.check(read_result.version).map_err(|_| precondition_failed())?;
         // An old spelling that is deleted meanwhile must not come back beside the canonical one.
-        let has_old_spelling = read_result
-            .key
-            .as_ref()
-            .is_some_and(|key| *key != canonical(key));
+        let has_old_spelling = read_result.key.as_ref().is_some_and(|key| *key != canonical(key));
         let condition = match has_old_spelling {
             true => condition.clone().and_exists(),
             false => condition.clone(),
         };
-        let (key, value) = (
-            read_result.key.unwrap_or_else(|| key(head)),
-            value.to_owned(),
-        );
+        let (key, value) = (read_result.key.unwrap_or_else(|| key(head)), value.to_owned());
         let command = match head.method {
-            Method::PUT => Command::Put {
-                key,
-                value,
-                condition,
-            },
+            Method::PUT => Command::Put { key, value, condition },
             _ => Command::Delete { key, condition },
         };
         match group_client.call(&command).await {
@@ -166,9 +146,7 @@ fn reject_unsupported(head: &Parts) -> Result<(), Rejection> {
     const REMEDY: &str = "for a conditional write, send If-Match or If-None-Match";
     let has_header = |name: &str| head.headers.contains_key(name);
     if query(head).is_some() {
-        return Err(bad_request(format!(
-            "a write takes no parameters; {REMEDY}"
-        )));
+        return Err(bad_request(format!("a write takes no parameters; {REMEDY}")));
     }
     // Values have no modification date. RFC 9110 would ignore this header, and lose an update.
     // `If-Match` supersedes it.

@@ -158,12 +158,7 @@ impl Application for Store {
     fn read(&self, Get { key }: Get) -> Reply {
         let key = self.resolve(key);
         let Entry { version, value } = self.entries.get(&key).cloned().unwrap_or_default();
-        Reply {
-            version,
-            value,
-            is_rejected: false,
-            key: Some(key),
-        }
+        Reply { version, value, is_rejected: false, key: Some(key) }
     }
 }
 
@@ -207,8 +202,7 @@ async fn serve(
                 async { Ok::<_, Infallible>(response.await) }
             });
             let mut http = http1::Builder::new();
-            http.timer(TokioTimer::new())
-                .header_read_timeout(IDLE_TIMEOUT);
+            http.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
             let mut connection = pin!(http.serve_connection(stream, service));
             // An error means that the client is gone, and needs no response.
             tokio::select! {
@@ -240,9 +234,7 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
     let addresses: Result<Vec<_>, _> = addresses.split(',').map(str::parse).collect();
     let cluster = ClusterDir::open_or_create(dir.as_ref(), &addresses?)?;
     let node = NodeId(node.parse()?);
-    let mut node = cluster
-        .start::<Raft, _>(node, Typed(Store::default()))
-        .await?;
+    let mut node = cluster.start::<Raft, _>(node, Typed(Store::default())).await?;
     let group_client = cluster.client()?.typed(Duration::from_secs(10));
     let listener = TcpListener::bind(http_address).await;
     let listener = listener.map_err(|error| format!("cannot listen at {http_address}: {error}"))?;

@@ -8,11 +8,8 @@ use super::Store;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 /// Everything but the unreserved characters of RFC 3986.
-const ENCODED_CHARACTERS: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'.')
-    .remove(b'_')
-    .remove(b'~');
+const ENCODED_CHARACTERS: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// `%2F` stays distinct from the `/` that separates segments.
 pub(super) fn canonical(path: &str) -> String {
@@ -37,12 +34,7 @@ impl Store {
             return path;
         }
         let key = canonical(&path);
-        let build_index = || {
-            self.entries
-                .keys()
-                .filter_map(|key| index_entry(key))
-                .collect()
-        };
+        let build_index = || self.entries.keys().filter_map(|key| index_entry(key)).collect();
         let index = self.old_spellings.get_or_init(build_index);
         match index.range((key.clone(), String::new())..).next() {
             Some((canonical_key, old_spelling))

@@ -38,11 +38,7 @@ fn write_with_unknown_outcome_is_not_reported_as_not_executed() {
 fn command_with_a_field_from_a_later_version_is_rejected() {
     #[derive(Serialize, Deserialize)]
     enum LaterCommand {
-        Put {
-            key: String,
-            value: String,
-            expires: u64,
-        },
+        Put { key: String, value: String, expires: u64 },
     }
     struct LaterStore;
     impl Application for LaterStore {
@@ -52,11 +48,7 @@ fn command_with_a_field_from_a_later_version_is_rejected() {
         fn apply(&mut self, _: LaterCommand) {}
         fn read(&self, (): ()) {}
     }
-    let put = LaterCommand::Put {
-        key: "a".into(),
-        value: "1".into(),
-        expires: 5,
-    };
+    let put = LaterCommand::Put { key: "a".into(), value: "1".into(), expires: 5 };
     let put = typed::command::<LaterStore>(&put).expect("it can be written");
     let mut replica = Typed(Store::default());
     let response = typed::reply::<Store>(&replica.apply(Index(1), &put));
@@ -76,20 +68,13 @@ async fn connection_is_closed_for_a_stalled_reader_but_not_for_a_slow_one() {
         assert_eq!(bytes_read.expect("it is open"), 10);
     }
     let write_result = write_task.await.expect("it has not panicked");
-    assert_eq!(
-        write_result.map_err(|error| error.kind()),
-        Err(ErrorKind::TimedOut)
-    );
+    assert_eq!(write_result.map_err(|error| error.kind()), Err(ErrorKind::TimedOut));
 }
 
 async fn put(group_client: &Group, value: &str) {
     let (key, value) = ("a".to_owned(), value.to_owned());
     let condition = Condition::default();
-    let put = group_client.call(&Command::Put {
-        key,
-        value,
-        condition,
-    });
+    let put = group_client.call(&Command::Put { key, value, condition });
     put.await.expect("the group serves");
 }
 
@@ -104,10 +89,7 @@ async fn waiting_request_survives_a_failover_and_ends_on_shutdown() {
     let (stop_tx, stopping) = watch::channel(());
     let replica_watch = cluster.node(follower).watch().clone();
     let changes = Changes::new(replica_watch, stopping, WAITERS_MAX);
-    let old_entry = changes
-        .read(&group_client, "a", None)
-        .await
-        .expect("it is read");
+    let old_entry = changes.read(&group_client, "a", None).await.expect("it is read");
     assert_eq!((old_entry.version, &*old_entry.value), (1, "old"));
 
     let mut waiting_read = pin!(changes.read(&group_client, "a", Some(1)));
@@ -175,13 +157,9 @@ fn entity_tags_are_compared_as_rfc_9110_says() {
         (&[r#""a,b" , ,"7","#], 7, true, true),
         (&[r#""6""#, r#""7""#], 7, true, true),
     ] {
-        let expected = matches_strongly
-            .then_some(())
-            .ok_or(FailedCondition::IfMatch);
+        let expected = matches_strongly.then_some(()).ok_or(FailedCondition::IfMatch);
         assert_eq!(check("if-match", lines, version), Ok(expected), "{lines:?}");
-        let expected = (!matches_weakly)
-            .then_some(())
-            .ok_or(FailedCondition::IfNoneMatch);
+        let expected = (!matches_weakly).then_some(()).ok_or(FailedCondition::IfNoneMatch);
         let check_result = check("if-none-match", lines, version);
         assert_eq!(check_result, Ok(expected), "{lines:?}");
     }
@@ -207,25 +185,11 @@ impl Server {
         let group_client = client.typed(Duration::from_secs(60));
         put(&group_client, "old").await;
         let (stop_tx, stopping) = watch::channel(());
-        let changes = Changes::new(
-            cluster.node(NodeId(1)).watch().clone(),
-            stopping,
-            waiters_max,
-        );
+        let changes = Changes::new(cluster.node(NodeId(1)).watch().clone(), stopping, waiters_max);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        tokio::spawn(serve(
-            listener,
-            connections_max,
-            group_client.clone(),
-            changes,
-        ));
-        Self {
-            address,
-            group_client,
-            _stop: stop_tx,
-            _cluster: cluster,
-        }
+        tokio::spawn(serve(listener, connections_max, group_client.clone(), changes));
+        Self { address, group_client, _stop: stop_tx, _cluster: cluster }
     }
 
     /// Sends `request` (method and target) on a new connection, and returns the whole response.
@@ -280,10 +244,7 @@ async fn a_condition_that_is_false_or_not_understood_changes_nothing() {
         assert_eq!(status(&response), expected_status, "{request} {header}");
     }
     let get_response = server.send("GET /a", "", "").await;
-    assert!(
-        get_response.contains("\r\netag: \"1\"\r\n"),
-        "{get_response}"
-    );
+    assert!(get_response.contains("\r\netag: \"1\"\r\n"), "{get_response}");
     assert!(get_response.ends_with("\r\n\r\nold"), "{get_response}");
 
     // Exactly one of several concurrent writers wins, and learns the tag for its next write.
@@ -291,10 +252,7 @@ async fn a_condition_that_is_false_or_not_understood_changes_nothing() {
     let mut responses = writers.collect::<JoinSet<_>>().join_all().await;
     responses.retain(|response| status(response) != 412);
     assert_eq!(responses.len(), 1, "{responses:?}");
-    assert!(
-        responses[0].contains("\r\netag: \"2\"\r\n"),
-        "{responses:?}"
-    );
+    assert!(responses[0].contains("\r\netag: \"2\"\r\n"), "{responses:?}");
     let delete_response = server.send("DELETE /a", "if-match: \"2\"", "").await;
     assert_eq!(status(&delete_response), 204);
     let create_response = server.send("PUT /a", "if-none-match: *", "first").await;
@@ -328,11 +286,8 @@ async fn spellings_of_a_path_name_one_key_and_hide_no_stored_value() {
     let server = Server::start(CONNECTIONS_MAX, WAITERS_MAX).await;
     // Write the keys as release 0.1.2 does, before and after the index is built.
     for key in ["%7eann", "100%", "x@y", "x%40y"] {
-        let put = Command::Put {
-            key: key.into(),
-            value: key.into(),
-            condition: Condition::default(),
-        };
+        let put =
+            Command::Put { key: key.into(), value: key.into(), condition: Condition::default() };
         server.group_client.call(&put).await.unwrap();
         assert_eq!(status(&server.send("GET /missing", "", "").await), 404);
     }
@@ -356,17 +311,12 @@ async fn spellings_of_a_path_name_one_key_and_hide_no_stored_value() {
         ("GET /b%2Fc", "", "", 404),
     ] {
         let is_read = request.starts_with("GET");
-        let response = server
-            .send(request, header, if is_read { "" } else { text })
-            .await;
+        let response = server.send(request, header, if is_read { "" } else { text }).await;
         assert_eq!(status(&response), expected_status, "{request}");
         if is_read {
             assert!(response.ends_with(&format!("\n{text}")), "{response}");
             assert!(response.contains("content-type: text/plain"), "{response}");
-            assert!(
-                response.contains("x-content-type-options: nosniff"),
-                "{response}"
-            );
+            assert!(response.contains("x-content-type-options: nosniff"), "{response}");
         }
     }
 }

@@ -24,10 +24,7 @@ pub(crate) struct TimeoutWriter<W> {
 
 impl<W> TimeoutWriter<W> {
     pub(crate) const fn new(inner: W) -> Self {
-        Self {
-            inner,
-            stall_timer: None,
-        }
+        Self { inner, stall_timer: None }
     }
 }
 
@@ -42,9 +39,7 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for TimeoutWriter<W> {
             self.stall_timer = None;
             return write_result;
         }
-        let stall_timer = self
-            .stall_timer
-            .get_or_insert_with(|| Box::pin(sleep(UNREAD_TIMEOUT)));
+        let stall_timer = self.stall_timer.get_or_insert_with(|| Box::pin(sleep(UNREAD_TIMEOUT)));
         ready!(stall_timer.as_mut().poll(context));
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }

@@ -44,11 +44,7 @@ async fn call(
     sequence: Sequence,
     body: Bytes,
 ) -> Result<Bytes, Failure> {
-    let request = Request::Call {
-        client,
-        sequence,
-        body,
-    };
+    let request = Request::Call { client, sequence, body };
     let deadline = Instant::now() + TIMEOUT;
     let mut last_error = String::new();
     while Instant::now() < deadline {

@@ -22,17 +22,9 @@ pub(crate) enum Request {
     /// Followed by Raft messages.
     Messages { cluster: ClusterId, from: NodeId },
     /// Followed by the snapshot file in [`Chunk`]s.
-    Snapshot {
-        cluster: ClusterId,
-        from: NodeId,
-        manifest: Manifest,
-    },
+    Snapshot { cluster: ClusterId, from: NodeId, manifest: Manifest },
     /// A client's command or query.
-    Call {
-        client: ClientId,
-        sequence: Sequence,
-        body: Bytes,
-    },
+    Call { client: ClientId, sequence: Sequence, body: Bytes },
     /// Reads the node's own copy of a key.
     Peek { key: String },
     /// Reads the node's counters.

@@ -60,10 +60,7 @@ pub(crate) async fn run(dir: &Path, node: NodeId, addresses: Addresses) -> Resul
     let dir = data_dir(dir, node);
     let cluster = wal::whose(&dir)?.0.cluster;
     let reports = Reports::new(GROUP);
-    let log_options = wal::Options {
-        segment_bytes: SEGMENT_BYTES,
-        ..wal::Options::default()
-    };
+    let log_options = wal::Options { segment_bytes: SEGMENT_BYTES, ..wal::Options::default() };
     let identity = Identity { cluster, node };
     let log = Wal::open(&dir, identity, log_options, reports.completion())?;
     let store = SnapshotStore::open(Arc::new(RealFileSystem), &dir.join("snapshots"), cluster)?;
@@ -80,11 +77,8 @@ pub(crate) async fn run(dir: &Path, node: NodeId, addresses: Addresses) -> Resul
 
     // Application. `Replica` adds sessions, linearizable reads and snapshots to a state machine.
     let state = Shared::new(Typed(Store::default()));
-    let limits = Limits {
-        snapshot_bytes: SNAPSHOT_BYTES,
-        snapshot_growth_percent: 50,
-        ..Limits::default()
-    };
+    let limits =
+        Limits { snapshot_bytes: SNAPSHOT_BYTES, snapshot_growth_percent: 50, ..Limits::default() };
     let (replica, _) = Replica::new(node, state.clone(), limits);
 
     let options = runtime::Options {
@@ -93,10 +87,8 @@ pub(crate) async fn run(dir: &Path, node: NodeId, addresses: Addresses) -> Resul
         placement: Placement::Apart,
         ..runtime::Options::default()
     };
-    let protocol_options = raft::Options {
-        keep_bytes: LOG_BYTES_KEPT_FOR_FOLLOWERS,
-        ..raft::Options::default()
-    };
+    let protocol_options =
+        raft::Options { keep_bytes: LOG_BYTES_KEPT_FOR_FOLLOWERS, ..raft::Options::default() };
     let parts = NodeParts::<Raft, _> {
         node,
         boot: log.boot,
@@ -166,19 +158,13 @@ impl Server {
                 return receive_result
                     .inspect_err(|error| tracing::warn!("snapshot not received: {error}"));
             }
-            Request::Call {
-                client,
-                sequence,
-                body,
-            } => respond(self.handle.call(client, sequence, body).await),
+            Request::Call { client, sequence, body } => {
+                respond(self.handle.call(client, sequence, body).await)
+            }
             Request::Peek { key } => Response::Text {
-                text: self
-                    .state
-                    .read_stale(|Typed(store)| store.0.get(&key).cloned()),
+                text: self.state.read_stale(|Typed(store)| store.0.get(&key).cloned()),
             },
-            Request::Status {} => Response::Text {
-                text: self.status(),
-            },
+            Request::Status {} => Response::Text { text: self.status() },
         };
         connection.send(&response).await
     }
@@ -199,15 +185,11 @@ fn respond(response: Answer) -> Response {
     match response {
         Answer::Done(result) => Response::Done { result },
         // The session makes a retry safe.
-        Answer::Unknown => Response::Retry {
-            reason: "the outcome is unknown".into(),
-        },
+        Answer::Unknown => Response::Retry { reason: "the outcome is unknown".into() },
         Answer::Refused(refusal @ (NotLeader(_) | Busy | DiskFull | ShuttingDown)) => {
             let reason = refusal.to_string();
             Response::Retry { reason }
         }
-        Answer::Refused(refusal) => Response::Failed {
-            reason: refusal.to_string(),
-        },
+        Answer::Refused(refusal) => Response::Failed { reason: refusal.to_string() },
     }
 }

@@ -55,9 +55,8 @@ impl SnapshotKeeper for Keeper {
             let id = manifest.id;
             // The outer error is a panic in the application, which produces the chunks.
             let store_result = spawn_blocking(move || writer.store.keep(&manifest, chunks)).await;
-            let store_result = store_result
-                .map_err(Failure::from)
-                .and_then(|store_result| Ok(store_result?));
+            let store_result =
+                store_result.map_err(Failure::from).and_then(|store_result| Ok(store_result?));
             // The service takes no further snapshot until it has one of these two reports.
             transfers.reports.tell(match store_result {
                 Ok(manifest) => SnapshotReport::Kept(manifest),
@@ -126,11 +125,7 @@ impl Transfers {
     async fn send(&self, peer: NodeId, manifest: Manifest) -> Result<(), Failure> {
         let id = manifest.id;
         let file = block_in_place(|| self.store.outgoing(id))?;
-        let request = Request::Snapshot {
-            cluster: self.cluster,
-            from: self.node,
-            manifest,
-        };
+        let request = Request::Snapshot { cluster: self.cluster, from: self.node, manifest };
         let address = self.addresses.get(&peer).ok_or("unknown address")?;
         let mut connection = Connection::open(*address, &request).await?;
         for offset in (0..file.size()).step_by(CHUNK_BYTES) {
@@ -158,8 +153,7 @@ impl Transfers {
         }
         // Report the snapshot only now that it is verified and durable: Raft then drops its log.
         self.received_count.fetch_add(1, Relaxed);
-        self.reports
-            .tell(SnapshotReport::Received { from, manifest });
+        self.reports.tell(SnapshotReport::Received { from, manifest });
         Ok(())
     }
 
@@ -179,10 +173,6 @@ impl Transfers {
 
     /// Tells Raft that a long transfer is still alive.
     fn report_progress(&self, peer: NodeId, id: SnapshotId, transferred_bytes: u64) {
-        self.reports.tell(SnapshotReport::Progress {
-            peer,
-            id,
-            bytes: transferred_bytes,
-        });
+        self.reports.tell(SnapshotReport::Progress { peer, id, bytes: transferred_bytes });
     }
 }

@@ -23,10 +23,7 @@ fn token_events(group: &mut Group) -> Vec<Event> {
 #[test]
 fn a_proposal_that_is_cancelled_immediately_is_not_reported() {
     let mut group = Group::with_leader(3);
-    let propose = Request::Propose {
-        token: Some(TOKEN),
-        commands: Commands::one(b"x"),
-    };
+    let propose = Request::Propose { token: Some(TOKEN), commands: Commands::one(b"x") };
     let cancel = Request::Cancel { token: TOKEN };
     group.node(1).batch([propose, cancel].map(Input::Request));
     group.settle(|_, _| {});

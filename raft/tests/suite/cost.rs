@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 
 fn count_by_kind(sent_kinds: &[&'static str]) -> BTreeMap<&'static str, usize> {
     let mut counts = BTreeMap::new();
-    sent_kinds
-        .iter()
-        .for_each(|kind| *counts.entry(*kind).or_default() += 1);
+    sent_kinds.iter().for_each(|kind| *counts.entry(*kind).or_default() += 1);
     counts
 }
 
@@ -23,15 +21,9 @@ fn a_single_command_costs_three_messages_per_follower() {
         let (proposal_messages, leader_writes) = cost_of(&transcript, "propose a X");
         let (later_messages, remote_writes) = cost_of(&transcript, "run 1ms");
         let follower_count = node_count - 1;
-        let expected = [
-            ("Append", follower_count),
-            ("Appended", follower_count),
-            ("Commit", follower_count),
-        ];
-        assert_eq!(
-            count_by_kind(&[proposal_messages, later_messages].concat()),
-            expected.into()
-        );
+        let expected =
+            [("Append", follower_count), ("Appended", follower_count), ("Commit", follower_count)];
+        assert_eq!(count_by_kind(&[proposal_messages, later_messages].concat()), expected.into());
         assert_eq!((leader_writes, remote_writes), (1, follower_count));
     }
 }
@@ -44,9 +36,8 @@ fn a_loaded_pipeline_costs_two_messages_per_follower() {
     let script =
         format!("nodes 3\nelect a\ndeliver all\n{proposals}{DELIVER_ALL}\nexpect told X9 at b");
     let transcript = play(&script);
-    let append_count: usize = (0..10)
-        .map(|i| cost_of(&transcript, &format!("propose a X{i}")).0.len())
-        .sum();
+    let append_count: usize =
+        (0..10).map(|i| cost_of(&transcript, &format!("propose a X{i}")).0.len()).sum();
     assert_eq!(append_count, 20);
     let sent_by_kind = count_by_kind(&cost_of(&transcript, DELIVER_ALL).0);
     assert!(sent_by_kind["Appended"] >= 20, "{sent_by_kind:?}");
@@ -85,10 +76,7 @@ fn a_read_costs_two_messages_per_follower_and_no_write() {
         let (requests, leader_writes) = cost_of(&transcript, "read a");
         let (responses, remote_writes) = cost_of(&transcript, "run 1ms");
         let expected = [("Heard", node_count - 1), ("Heartbeat", node_count - 1)];
-        assert_eq!(
-            count_by_kind(&[requests, responses].concat()),
-            expected.into()
-        );
+        assert_eq!(count_by_kind(&[requests, responses].concat()), expected.into());
         assert_eq!(leader_writes + remote_writes, 0);
     }
 }

@@ -14,14 +14,7 @@ fn start_leader() -> Node {
     node.batch([Timer::Quiet, Timer::Election].map(Input::Timer));
     for is_pre_vote in [true, false] {
         let granted = true;
-        node.receive(
-            3,
-            Message::Vote {
-                term: 1,
-                granted,
-                pre: is_pre_vote,
-            },
-        );
+        node.receive(3, Message::Vote { term: 1, granted, pre: is_pre_vote });
     }
     for _ in 0..9 {
         node.propose(Commands::one(b"x"));
@@ -72,11 +65,7 @@ fn a_voter_that_lost_acknowledged_entries_is_not_sent_them_without_pause() {
         node.receive(2, Message::Heard { term: 1, round });
         sent_indexes.extend(take_append_indexes(&mut node, 2));
     }
-    assert_eq!(
-        sent_indexes.first(),
-        Some(&Index(6)),
-        "it may have been a mistake"
-    );
+    assert_eq!(sent_indexes.first(), Some(&Index(6)), "it may have been a mistake");
 }
 
 #[test]

@@ -72,11 +72,8 @@ impl ObservedMachine {
         let crash_counts: BTreeSet<u64> = replicas().map(|replica| replica.crash_count).collect();
         assert!(crash_counts.len() <= 1, "a part of a machine has crashed");
         let is_durable = |(group, lsn): &(GroupId, Lsn)| *lsn <= self.replicas[group].synced_lsn;
-        let durable_count = self
-            .unsynced_records
-            .iter()
-            .take_while(|write| is_durable(write))
-            .count();
+        let durable_count =
+            self.unsynced_records.iter().take_while(|write| is_durable(write)).count();
         let unsynced_records = self.unsynced_records.split_off(durable_count);
         assert!(
             !unsynced_records.iter().any(is_durable),
@@ -90,9 +87,7 @@ impl ObservedMachine {
         } else {
             counts.crashes += 1;
             counts.multi_group_losses += u64::from(
-                unsynced_records
-                    .iter()
-                    .any(|lost_record| lost_record.0 != unsynced_records[0].0),
+                unsynced_records.iter().any(|lost_record| lost_record.0 != unsynced_records[0].0),
             );
             self.unsynced_records.clear();
         }
@@ -107,10 +102,8 @@ fn options<'a>(settings: &Settings) -> RunOptions<'a, Raft> {
 fn groups_fail_together_with_their_machines_and_keep_every_guarantee() {
     let (mut totals, counts) = (Outcome::default(), Rc::new(RefCell::new(Counts::default())));
     for seed in 0..60 {
-        let (mut machines, counts) = (
-            BTreeMap::<NodeId, ObservedMachine>::new(),
-            Rc::clone(&counts),
-        );
+        let (mut machines, counts) =
+            (BTreeMap::<NodeId, ObservedMachine>::new(), Rc::clone(&counts));
         let options = options(&Settings::default()).with_watch(move |group, world, node| {
             let machine = machines.entry(node).or_default();
             machine.observe(group, world, node, &mut counts.borrow_mut());
@@ -130,10 +123,7 @@ fn groups_fail_together_with_their_machines_and_keep_every_guarantee() {
 
 #[test]
 fn a_crash_counts_once_and_tears_no_log_unless_that_is_asked_for() {
-    let settings = Settings {
-        faults: vec![FaultKind::Lost],
-        ..Settings::default()
-    };
+    let settings = Settings { faults: vec![FaultKind::Lost], ..Settings::default() };
     let mut totals = Outcome::default();
     for seed in 0..20 {
         let outcome = simulate(seed, options(&settings)).outcome;
@@ -145,10 +135,7 @@ fn a_crash_counts_once_and_tears_no_log_unless_that_is_asked_for() {
         totals.add(&outcome);
     }
     assert!(
-        totals
-            .faults
-            .keys()
-            .eq(BTreeSet::from([FaultKind::Lost, FaultKind::Restart]).iter()),
+        totals.faults.keys().eq(BTreeSet::from([FaultKind::Lost, FaultKind::Restart]).iter()),
         "{:?}",
         totals.faults
     );
@@ -157,11 +144,7 @@ fn a_crash_counts_once_and_tears_no_log_unless_that_is_asked_for() {
 #[test]
 fn a_run_is_determined_by_its_seed_with_or_without_tracing() {
     let run_seed = |seed, trace| {
-        let settings = Settings {
-            trace,
-            operations: 40,
-            ..Settings::default()
-        };
+        let settings = Settings { trace, operations: 40, ..Settings::default() };
         simulate(seed, options(&settings)).outcome
     };
     let traced_outcome = run_seed(1, true);
@@ -183,14 +166,9 @@ fn planted_bugs_are_found_although_groups_share_their_syncs() {
     ] {
         let plant_bug = |options: &mut Options| options.fault = Some(fault);
         let violation = (0..60).find_map(|seed| {
-            let outcome = simulate(
-                seed,
-                options(&Settings::default()).with_adjustment(plant_bug),
-            )
-            .outcome;
-            outcome
-                .violation
-                .filter(|violation| violation.property != "liveness")
+            let outcome =
+                simulate(seed, options(&Settings::default()).with_adjustment(plant_bug)).outcome;
+            outcome.violation.filter(|violation| violation.property != "liveness")
         });
         let violation = violation.unwrap_or_else(|| panic!("{fault:?} survived"));
         assert!(violation.detail.starts_with("in group "), "{violation}");

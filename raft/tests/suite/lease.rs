@@ -22,17 +22,10 @@ fn grants_vote(node: &mut Node) -> bool {
 /// The driver had taken the timer out of its queue before the heartbeat came.
 #[test]
 fn a_late_election_timeout_ends_no_lease() {
-    let config = Config {
-        lease_percent: Some(50),
-        ..config(2, 3)
-    };
+    let config = Config { lease_percent: Some(50), ..config(2, 3) };
     let mut node = Node::with_records(config, []);
     node.batch([Input::Timer(Timer::Quiet)]);
-    let heartbeat = Message::Heartbeat {
-        term: 1,
-        commit: Index::ZERO,
-        round: 1,
-    };
+    let heartbeat = Message::Heartbeat { term: 1, commit: Index::ZERO, round: 1 };
     node.receive(1, heartbeat);
     node.batch([Input::Timer(Timer::Election)]);
     assert!(!grants_vote(&mut node));

@@ -10,14 +10,8 @@ use raft::Config;
 #[test]
 fn zero_limits_on_appends_in_flight_are_rejected() {
     let zero_limits = [
-        Config {
-            inflight_appends_max: 0,
-            ..config(1, 3)
-        },
-        Config {
-            inflight_bytes_max: 0,
-            ..config(1, 3)
-        },
+        Config { inflight_appends_max: 0, ..config(1, 3) },
+        Config { inflight_bytes_max: 0, ..config(1, 3) },
     ];
     for (config, name) in zero_limits.iter().zip(["appends", "bytes"]) {
         let error = config.validate().expect_err("no entry would be committed");
@@ -30,10 +24,7 @@ fn zero_limits_on_appends_in_flight_are_rejected() {
 #[test]
 fn a_learner_is_promoted_where_appends_have_no_limit() {
     let start_node = |node| {
-        let mut config = Config {
-            inflight_appends_max: usize::MAX,
-            ..config(node, 4)
-        };
+        let mut config = Config { inflight_appends_max: usize::MAX, ..config(node, 4) };
         let learner = config.members.voters.pop();
         config.members.learners.extend(learner);
         Node::with_records(config, [])

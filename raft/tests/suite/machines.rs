@@ -45,10 +45,7 @@ enum Bug {
 
 impl Store {
     fn with_bug(bug: Bug) -> Self {
-        Self {
-            bug: Some(bug),
-            ..Self::default()
-        }
+        Self { bug: Some(bug), ..Self::default() }
     }
 
     fn key_to_evict(&self) -> Option<String> {
@@ -79,10 +76,7 @@ impl StateMachine for Store {
     }
 
     fn read(&self, _: Index, query: &[u8]) -> Bytes {
-        assert!(
-            self.bug != Some(Bug::PanicsAtQueries),
-            "the planted bug is triggered"
-        );
+        assert!(self.bug != Some(Bug::PanicsAtQueries), "the planted bug is triggered");
         let value = self.words.get(str::from_utf8(query).unwrap());
         value.cloned().unwrap_or_default().into()
     }
@@ -136,15 +130,8 @@ fn random_command(rng: &mut Chance) -> Vec<u8> {
 #[test]
 fn a_correct_state_machine_passes_a_thousand_seeds() {
     let totals = run_machine::<Raft, Store>(0..1_000, random_command);
-    println!(
-        "{} events, {:?}, {:?}",
-        totals.events, totals.snapshots, totals.checks
-    );
-    assert!(
-        totals.snapshots.0 > 1_000 && totals.snapshots.1 > 100,
-        "{:?}",
-        totals.snapshots
-    );
+    println!("{} events, {:?}, {:?}", totals.events, totals.snapshots, totals.checks);
+    assert!(totals.snapshots.0 > 1_000 && totals.snapshots.1 > 100, "{:?}", totals.snapshots);
     assert!(totals.checks["replicas have the same state"] > 100_000);
     assert!(totals.checks["snapshots restore the state"] > 1_000);
 }
@@ -170,10 +157,7 @@ fn first_failure(bug: Bug, seed_count: u64) -> (u64, String) {
 #[test]
 fn a_snapshot_that_drops_an_entry_is_found_within_five_seeds() {
     let (_, report) = first_failure(Bug::SnapshotDropsAnEntry, 5);
-    assert!(
-        report.starts_with("snapshots restore the state: node "),
-        "{report}"
-    );
+    assert!(report.starts_with("snapshots restore the state: node "), "{report}");
     assert!(report.contains("snapshot at entry "), "{report}");
 }
 
@@ -190,10 +174,7 @@ fn state_missing_from_every_snapshot_is_found_within_five_seeds() {
 fn a_command_that_depends_on_hash_order_is_found_within_five_seeds() {
     // Whichever differs first: another node, or a copy of its own.
     let (_, report) = first_failure(Bug::HashOrder, 5);
-    assert!(
-        report.contains("entry ") && report.contains(" node "),
-        "{report}"
-    );
+    assert!(report.contains("entry ") && report.contains(" node "), "{report}");
 }
 
 /// This is harmless if nothing depends on the order, so the message names the remedy.
@@ -204,13 +185,8 @@ fn snapshots_in_hash_order_fail_with_a_hint_and_pass_when_states_are_shown_as_te
         report.contains("`BTreeMap`") && report.contains("`MachineTest::compare_by`"),
         "{report}"
     );
-    let test = MachineTest::new(
-        |_| Store::with_bug(Bug::HashOrderInSnapshots),
-        random_command,
-    );
-    let totals = test
-        .compare_by(|store| format!("{:?}", store.words))
-        .hold::<Raft>(0..20);
+    let test = MachineTest::new(|_| Store::with_bug(Bug::HashOrderInSnapshots), random_command);
+    let totals = test.compare_by(|store| format!("{:?}", store.words)).hold::<Raft>(0..20);
     assert!(totals.checks["replicas have the same state"] > 100);
 }
 
@@ -223,15 +199,9 @@ fn a_query_at_which_the_application_panics_is_found_inside_a_runtime_too() {
     let failure_outside_runtime = first_failure(Bug::PanicsAtQueries, 5);
     let _runtime_guard = runtime.enter();
     let failure_in_runtime = first_failure(Bug::PanicsAtQueries, 5);
+    assert!(failure_in_runtime.1.starts_with("panic: node "), "{}", failure_in_runtime.1);
     assert!(
-        failure_in_runtime.1.starts_with("panic: node "),
-        "{}",
-        failure_in_runtime.1
-    );
-    assert!(
-        failure_in_runtime
-            .1
-            .contains("the planted bug is triggered"),
+        failure_in_runtime.1.contains("the planted bug is triggered"),
         "{}",
         failure_in_runtime.1
     );
@@ -327,22 +297,13 @@ fn a_query_for_the_leader_is_served_as_at_a_real_node() {
 
 #[test]
 fn a_failure_names_the_seed_and_the_smallest_run() {
-    let test = MachineTest::new(
-        |_| Store::with_bug(Bug::SnapshotDropsAnEntry),
-        random_command,
-    );
+    let test = MachineTest::new(|_| Store::with_bug(Bug::SnapshotDropsAnEntry), random_command);
     let test = test.compare_by(|store| format!("{:?}", store.words));
     let panic_result = catch_unwind(AssertUnwindSafe(|| test.hold::<Raft>(0..5)));
     let panic_message = *panic_result.unwrap_err().downcast::<String>().unwrap();
     println!("{panic_message}");
-    assert!(
-        panic_message.contains("replay it with raft and the seeds "),
-        "{panic_message}"
-    );
-    assert!(
-        panic_message.contains(" operations and the faults ["),
-        "{panic_message}"
-    );
+    assert!(panic_message.contains("replay it with raft and the seeds "), "{panic_message}");
+    assert!(panic_message.contains(" operations and the faults ["), "{panic_message}");
 }
 
 /// Minimising begins with the same run again, and ends with one.
@@ -353,18 +314,12 @@ fn a_failure_that_does_not_repeat_is_not_called_minimal() {
         let begin_run = move || {
             run_count.set(run_count.get() + 1);
             let bug = (run_count.get() <= failing_run_count).then_some(Bug::PanicsAtQueries);
-            move |_| Store {
-                bug,
-                ..Store::default()
-            }
+            move |_| Store { bug, ..Store::default() }
         };
         let test = MachineTest::on_disk(begin_run, |_| b"a query".to_vec());
         let panic_result = catch_unwind(AssertUnwindSafe(|| test.hold::<Raft>(0..1)));
         let panic_message = *panic_result.unwrap_err().downcast::<String>().unwrap();
-        assert!(
-            panic_message.contains("the order of a hash table"),
-            "{panic_message}"
-        );
+        assert!(panic_message.contains("the order of a hash table"), "{panic_message}");
         assert!(!panic_message.contains("are enough"), "{panic_message}");
     }
 }

@@ -17,10 +17,7 @@ fn a_snapshot_with_a_wrong_epoch_costs_no_entry_at_a_restart() {
     }
     node.report_snapshot(Index(2), Epoch::of_term(7));
     let status_before = node.protocol.status();
-    assert_eq!(
-        (status_before.base, status_before.last),
-        (Index(2), Index(4))
-    );
+    assert_eq!((status_before.base, status_before.last), (Index(2), Index(4)));
     let restarted_node = Node::start(config(1, 1), node.disk).expect("a legal disk");
     assert_eq!(restarted_node.protocol.status().last, status_before.last);
 }
@@ -28,11 +25,7 @@ fn a_snapshot_with_a_wrong_epoch_costs_no_entry_at_a_restart() {
 #[test]
 fn a_snapshot_of_a_group_without_voters_is_rejected() {
     let mut node = Node::with_records(config(2, 3), []);
-    let heartbeat = Message::Heartbeat {
-        term: 1,
-        commit: Index::ZERO,
-        round: 1,
-    };
+    let heartbeat = Message::Heartbeat { term: 1, commit: Index::ZERO, round: 1 };
     node.receive(1, heartbeat);
     for (members, expected_last_index) in [(Membership::default(), 0), (config(2, 3).members, 5)] {
         let manifest = Manifest {

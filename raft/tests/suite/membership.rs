@@ -27,10 +27,7 @@ fn add_learner(node: u16) -> MemberChange {
 #[test]
 fn only_a_change_of_voters_needs_a_quorum_that_keeps_up() {
     let start_node = |node| {
-        let config = Config {
-            check_quorum: false,
-            ..config(node, 3)
-        };
+        let config = Config { check_quorum: false, ..config(node, 3) };
         Node::with_records(config, [])
     };
     let mut group = Group((1..=3).map(start_node).collect());
@@ -39,10 +36,7 @@ fn only_a_change_of_voters_needs_a_quorum_that_keeps_up() {
     let leader = group.node(1);
     // The followers are silent for a whole check period.
     leader.batch([Timer::CheckQuorum; 2].map(Input::Timer));
-    assert!(!try_change_members(
-        leader,
-        &[MemberChange::Remove(NodeId(3))]
-    ));
+    assert!(!try_change_members(leader, &[MemberChange::Remove(NodeId(3))]));
     assert!(try_change_members(leader, &[add_learner(4)]));
 }
 
@@ -55,31 +49,15 @@ fn a_learner_that_has_responded_but_holds_no_entry_is_not_promoted() {
     leader.batch([Timer::Quiet, Timer::Election].map(Input::Timer));
     let (term, granted) = (1, true);
     for is_pre_vote in [true, false] {
-        leader.receive(
-            2,
-            Message::Vote {
-                term,
-                granted,
-                pre: is_pre_vote,
-            },
-        );
+        leader.receive(2, Message::Vote { term, granted, pre: is_pre_vote });
     }
     let last_index = leader.protocol.status().last;
-    leader.receive(
-        2,
-        Message::Appended {
-            term,
-            matched: last_index,
-        },
-    );
+    leader.receive(2, Message::Appended { term, matched: last_index });
     let mut is_promoted_at = |matched| {
         leader.receive(3, Message::Appended { term, matched });
         try_change_members(&mut leader, &[MemberChange::Promote(NodeId(3))])
     };
-    assert_eq!(
-        [Index::ZERO, last_index].map(&mut is_promoted_at),
-        [false, true]
-    );
+    assert_eq!([Index::ZERO, last_index].map(&mut is_promoted_at), [false, true]);
 }
 
 #[test]
@@ -119,9 +97,7 @@ fn node_with_removal_entry(node: u16, is_committed: bool) -> Node {
     let run = Run::single(position, &members_without_node_3().to_entry());
     let (term, vote) = (1, None);
     let records = [Record::HardState { term, vote }, Record::Append { run }];
-    let commit = is_committed.then_some(Record::Commit {
-        index: REMOVAL_INDEX,
-    });
+    let commit = is_committed.then_some(Record::Commit { index: REMOVAL_INDEX });
     Node::with_records(config(node, 3), records.into_iter().chain(commit))
 }
 
@@ -147,9 +123,7 @@ fn only_a_candidate_that_lacks_a_committed_removal_is_notified() {
         };
         node.receive(3, request);
         let sent_messages = node.take_sent();
-        sent_messages
-            .iter()
-            .any(|envelope| matches!(envelope.1, Message::Removed { .. }))
+        sent_messages.iter().any(|envelope| matches!(envelope.1, Message::Removed { .. }))
     };
     assert!(reports_removal(node_with_removal_entry(1, true), 0));
     assert!(!reports_removal(node_with_removal_entry(1, true), 1));
@@ -165,14 +139,7 @@ fn a_stale_removal_notice_is_ignored() {
         let mut node = node_with_removal_entry(3, is_committed);
         node.events.clear();
         let (term, members) = (1, Box::new(members_without_node_3()));
-        node.receive(
-            1,
-            Message::Removed {
-                term,
-                index,
-                members,
-            },
-        );
+        node.receive(1, Message::Removed { term, index, members });
         let is_report = |event: &Event| matches!(event, Event::MembersChanged { .. });
         node.events.iter().any(is_report)
     };

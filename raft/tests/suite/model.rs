@@ -8,19 +8,12 @@ use consensus_core::{DiskId, Members, NodeId, admission::OwnDisk};
 use raft::{Options, Raft, Record};
 
 fn propose(command: &[u8]) -> Request {
-    Request::Propose {
-        token: None,
-        commands: Commands::one(command),
-    }
+    Request::Propose { token: None, commands: Commands::one(command) }
 }
 
 /// Elections as in the paper's third section; pre-votes and the quorum check have their own tests.
 fn basic_election_options() -> Options {
-    Options {
-        pre_vote: false,
-        check_quorum: false,
-        ..Options::default()
-    }
+    Options { pre_vote: false, check_quorum: false, ..Options::default() }
 }
 
 fn has_committed(state: &State<Raft>, command: &[u8]) -> bool {
@@ -36,9 +29,7 @@ fn only_proposals_are_appended(state: &State<Raft>) -> bool {
     records.all(|record| match record {
         Record::Append { run } => {
             run.kind() == EntryKind::Noop
-                || run
-                    .iter()
-                    .all(|command| [&b"x"[..], b"y"].contains(&command))
+                || run.iter().all(|command| [&b"x"[..], b"y"].contains(&command))
         }
         _ => true,
     })
@@ -61,14 +52,8 @@ fn explore(options: &Options, bounds: Bounds, requests: &[Vec<Request>]) -> Expl
 }
 
 /// Bounds the messages in flight, so that the state space is finite. A candidacy takes two timers.
-const NARROW_BOUNDS: Bounds = Bounds {
-    crashes: 0,
-    alarms: 4,
-    reclaims: 0,
-    messages: 2,
-    repeats: 0,
-    transitions: 4_000_000,
-};
+const NARROW_BOUNDS: Bounds =
+    Bounds { crashes: 0, alarms: 4, reclaims: 0, messages: 2, repeats: 0, transitions: 4_000_000 };
 
 #[test]
 fn two_candidates_agree() {
@@ -81,11 +66,7 @@ fn two_candidates_agree() {
 
 #[test]
 fn one_leader_and_a_crash() {
-    let bounds = Bounds {
-        crashes: 1,
-        alarms: 2,
-        ..NARROW_BOUNDS
-    };
+    let bounds = Bounds { crashes: 1, alarms: 2, ..NARROW_BOUNDS };
     let requests = [vec![propose(b"x"), propose(b"y")]];
     let report = explore(&basic_election_options(), bounds, &requests);
     eprintln!("one leader, one crash: {report}");
@@ -96,28 +77,16 @@ fn one_leader_and_a_crash() {
 /// Node 2 reads at any point of an election and of the first commit.
 fn explore_with_read(options: &Options) -> Exploration {
     let members = Members::new([1, 2, 3].map(NodeId)).expect("three nodes are a cluster");
-    let bounds = Bounds {
-        alarms: 2,
-        messages: 3,
-        ..NARROW_BOUNDS
-    };
+    let bounds = Bounds { alarms: 2, messages: 3, ..NARROW_BOUNDS };
     let world = World::<Raft>::new(options, &members, bounds).expect("the options fit");
     world
-        .ask(
-            NodeId(2),
-            Request::Read {
-                token: consensus_core::Token(1),
-            },
-        )
+        .ask(NodeId(2), Request::Read { token: consensus_core::Token(1) })
         .remember(|event| matches!(event, Event::ReadReady { .. }))
-        .always(
-            "a read covers the first entry of the leader's term",
-            |state| {
-                !state.told().any(
-                    |(_, event)| matches!(event, Event::ReadReady { index, .. } if index.0 == 0),
-                )
-            },
-        )
+        .always("a read covers the first entry of the leader's term", |state| {
+            !state
+                .told()
+                .any(|(_, event)| matches!(event, Event::ReadReady { index, .. } if index.0 == 0))
+        })
         .sometimes("a follower is sent its read index", |state| {
             state
                 .network()
@@ -133,12 +102,9 @@ fn a_follower_reads_only_after_the_first_commit() {
     {
         let fault = Some(raft::PlantedBug::ReadBeforeOwnCommit);
         assert!(
-            explore_with_read(&Options {
-                fault,
-                ..basic_election_options()
-            })
-            .counterexample
-            .is_some()
+            explore_with_read(&Options { fault, ..basic_election_options() })
+                .counterexample
+                .is_some()
         );
     }
 }
@@ -147,10 +113,7 @@ fn a_follower_reads_only_after_the_first_commit() {
 /// ones.
 fn explore_with_two_blank_disks(make_own_disk: fn(DiskId) -> OwnDisk) -> Exploration {
     let members = Members::new([1, 2, 3].map(NodeId)).expect("three nodes are a cluster");
-    let bounds = Bounds {
-        crashes: 1,
-        ..NARROW_BOUNDS
-    };
+    let bounds = Bounds { crashes: 1, ..NARROW_BOUNDS };
     let world =
         World::<Raft>::new(&basic_election_options(), &members, bounds).expect("the options fit");
     let has_requested_votes =
@@ -158,13 +121,10 @@ fn explore_with_two_blank_disks(make_own_disk: fn(DiskId) -> OwnDisk) -> Explora
     world
         .own_disk(NodeId(2), make_own_disk(DiskId(2)))
         .own_disk(NodeId(3), make_own_disk(DiskId(3)))
-        .always(
-            "no blank disk votes, for itself or for another node",
-            |state| {
-                let mut records = state.nodes().skip(1).flat_map(|(_, node)| node.records());
-                !records.any(|record| matches!(record, Record::HardState { vote: Some(_), .. }))
-            },
-        )
+        .always("no blank disk votes, for itself or for another node", |state| {
+            let mut records = state.nodes().skip(1).flat_map(|(_, node)| node.records());
+            !records.any(|record| matches!(record, Record::HardState { vote: Some(_), .. }))
+        })
         .sometimes("node 1 asks for votes", has_requested_votes)
         .explore()
 }
@@ -172,11 +132,7 @@ fn explore_with_two_blank_disks(make_own_disk: fn(DiskId) -> OwnDisk) -> Explora
 #[test]
 fn blank_disks_neither_campaign_nor_vote() {
     explore_with_two_blank_disks(OwnDisk::replacement).assert_complete("two blank disks", 100, &[]);
-    assert!(
-        explore_with_two_blank_disks(OwnDisk::initial)
-            .counterexample
-            .is_some()
-    );
+    assert!(explore_with_two_blank_disks(OwnDisk::initial).counterexample.is_some());
 }
 
 /// Each planted bug violates one rule of the paper, and the checker must find it. Run by
@@ -188,10 +144,7 @@ mod planted {
 
     #[track_caller]
     fn assert_bug_found(fault: PlantedBug, bounds: Bounds, requests: &[Vec<Request>]) {
-        let options = Options {
-            fault: Some(fault),
-            ..basic_election_options()
-        };
+        let options = Options { fault: Some(fault), ..basic_election_options() };
         let report = explore(&options, bounds, requests);
         eprintln!("{fault:?}: {report}");
         assert!(report.counterexample.is_some(), "{fault:?}: {report}");
@@ -199,11 +152,7 @@ mod planted {
 
     #[test]
     fn an_own_acknowledgement_before_the_disk_is_found() {
-        let bounds = Bounds {
-            crashes: 1,
-            alarms: 2,
-            ..NARROW_BOUNDS
-        };
+        let bounds = Bounds { crashes: 1, alarms: 2, ..NARROW_BOUNDS };
         assert_bug_found(PlantedBug::OwnAckBeforeSync, bounds, &[vec![propose(b"x")]]);
     }
 }

@@ -19,28 +19,19 @@ fn a_leader_needs_its_disk_when_that_may_complete_a_majority() {
             raft.flush(Time::ZERO, &mut effects);
             raft.status().commit
         };
-        assert!(
-            raft.needs_disk(),
-            "{voter_count} voters have nothing to commit"
-        );
+        assert!(raft.needs_disk(), "{voter_count} voters have nothing to commit");
         let (token, commands) = (None, Commands::one(b"x"));
         let propose = Request::Propose { token, commands };
         step(&mut raft, Input::Request(propose));
         for responses_so_far in 0..response_count {
-            assert!(
-                !raft.needs_disk(),
-                "{responses_so_far} of {voter_count} have responded"
-            );
+            assert!(!raft.needs_disk(), "{responses_so_far} of {voter_count} have responded");
             let (term, matched) = (1, Index(2));
             let message = Message::Appended { term, matched };
             let from = NodeId(2 + responses_so_far);
             let commit_index = step(&mut raft, Input::Receive { from, message });
             assert_eq!(commit_index, Index(1));
         }
-        assert!(
-            raft.needs_disk(),
-            "{response_count} of {voter_count} have responded"
-        );
+        assert!(raft.needs_disk(), "{response_count} of {voter_count} have responded");
         let commit_index = step(&mut raft, Input::Durable(last_lsn.next()));
         assert_eq!(commit_index, Index(2));
     }

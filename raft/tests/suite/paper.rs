@@ -84,9 +84,7 @@ fn a_restart_forgets_nothing() {
 #[test]
 fn randomised_timeouts_elect_a_leader() {
     for node_count in [2, 3, 4, 5, 7] {
-        play(&format!(
-            "nodes {node_count} {BASIC_ELECTION_OPTIONS}\nuntil agreed"
-        ));
+        play(&format!("nodes {node_count} {BASIC_ELECTION_OPTIONS}\nuntil agreed"));
         play(&format!("nodes {node_count}\nuntil agreed"));
     }
 }

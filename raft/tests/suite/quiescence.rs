@@ -15,10 +15,7 @@ fn explore(
     reports_max: u8,
 ) -> Exploration {
     let members = Members::new((1..=node_count).map(NodeId)).expect("distinct nodes");
-    let options = Options {
-        pre_vote: false,
-        ..Options::default()
-    };
+    let options = Options { pre_vote: false, ..Options::default() };
     let is_quiescent = |state: &State<Raft>| {
         let mut nodes = state.nodes();
         nodes.all(|(_, node)| node.protocol().is_resting())
@@ -30,10 +27,7 @@ fn explore(
         };
         state.told().any(|(_, event)| commits_x(event))
     };
-    let propose = Request::Propose {
-        token: None,
-        commands: Commands::one(b"x"),
-    };
+    let propose = Request::Propose { token: None, commands: Commands::one(b"x") };
     Model::<Raft>::new(&options, &members, bounds)
         .expect("the options fit")
         .prepare(prepare_node)
@@ -52,12 +46,7 @@ fn survivors_have_leader(state: &State<Raft>, lost_node: NodeId) -> bool {
         let entry = state.nodes().find(|(id, _)| *id == node);
         entry.map(|(_, node)| node.protocol().status())
     };
-    let survivors = || {
-        state
-            .nodes()
-            .map(|(id, _)| id)
-            .filter(|id| *id != lost_node)
-    };
+    let survivors = || state.nodes().map(|(id, _)| id).filter(|id| *id != lost_node);
     survivors().any(|leader| {
         let is_leader =
             |status: &raft::Status| status.role == Role::Leader && status.commit == status.last;
@@ -72,14 +61,8 @@ fn survivors_have_leader(state: &State<Raft>, lost_node: NodeId) -> bool {
     })
 }
 
-const NARROW_BOUNDS: Bounds = Bounds {
-    crashes: 0,
-    alarms: 4,
-    reclaims: 0,
-    messages: 2,
-    repeats: 0,
-    transitions: 4_000_000,
-};
+const NARROW_BOUNDS: Bounds =
+    Bounds { crashes: 0, alarms: 4, reclaims: 0, messages: 2, repeats: 0, transitions: 4_000_000 };
 
 #[test]
 fn no_order_of_reports_and_messages_leaves_a_new_group_without_a_leader() {
@@ -91,10 +74,7 @@ fn no_order_of_reports_and_messages_leaves_a_new_group_without_a_leader() {
 fn a_leader_that_quiesces_alone_is_found() {
     use consensus_core::sim::measure::Laboratory;
     let settle_time = std::time::Duration::from_secs(60);
-    let laboratory = Laboratory::<Options> {
-        settle: settle_time,
-        ..Laboratory::default()
-    };
+    let laboratory = Laboratory::<Options> { settle: settle_time, ..Laboratory::default() };
     let plant_bug = |raft: &mut Raft| {
         raft.may_rest(10);
         raft.rest_alone();

@@ -47,9 +47,7 @@ fn membership_log(log_length: usize) -> impl Iterator<Item = Record> {
         Record::Append { run }
     });
     let (term, vote) = (1, None);
-    [Record::HardState { term, vote }]
-        .into_iter()
-        .chain(entries.take(log_length))
+    [Record::HardState { term, vote }].into_iter().chain(entries.take(log_length))
 }
 
 fn start_node_3(disk: OwnDisk, records: impl IntoIterator<Item = Record>) -> Node {
@@ -86,14 +84,8 @@ fn a_new_disk_campaigns_only_when_a_voter_entry_names_that_disk() {
     for is_transfer in [false, true] {
         let campaigns_by_length =
             |disk| [1, 2, 4, 5].map(|log_length| campaigns(disk, log_length, is_transfer));
-        assert_eq!(
-            campaigns_by_length(OwnDisk::replacement(DISK)),
-            [false, false, false, true]
-        );
-        assert_eq!(
-            campaigns_by_length(OwnDisk::initial(DiskId(1))),
-            [true, true, false, false]
-        );
+        assert_eq!(campaigns_by_length(OwnDisk::replacement(DISK)), [false, false, false, true]);
+        assert_eq!(campaigns_by_length(OwnDisk::initial(DiskId(1))), [true, true, false, false]);
     }
     // An uncommitted removal leaves the removed voter a candidate, but not its successor.
     assert!(campaigns(OwnDisk::initial(DiskId(1)), 3, false));
@@ -112,10 +104,7 @@ fn a_new_disk_votes_once_its_log_has_its_admission() {
     for is_pre_vote in [false, true] {
         let grants_by_length =
             |disk| [0, 2, 3, 4].map(|log_length| grants_vote(disk, log_length, is_pre_vote));
-        assert_eq!(
-            grants_by_length(OwnDisk::replacement(DISK)),
-            [false, false, false, true]
-        );
+        assert_eq!(grants_by_length(OwnDisk::replacement(DISK)), [false, false, false, true]);
         assert_eq!(grants_by_length(OwnDisk::initial(DiskId(1))), [true; 4]);
     }
 }
@@ -145,10 +134,7 @@ fn the_version_of_the_roster_changes_with_the_roster() {
         };
         let (term, commit) = (1, Index(commit));
         node.receive(1, Message::Append { term, run, commit });
-        assert_eq!(
-            node.protocol.rosters()[0].is_settled(),
-            log_length as u64 == commit.0
-        );
+        assert_eq!(node.protocol.rosters()[0].is_settled(), log_length as u64 == commit.0);
         assert!(!versions.contains(&node.protocol.rosters_version()));
         versions.push(node.protocol.rosters_version());
     }
@@ -159,26 +145,15 @@ fn the_version_of_the_roster_changes_with_the_roster() {
 #[test]
 fn a_new_disk_takes_no_snapshot_before_its_log_has_a_membership_entry() {
     let takes_snapshot = |disk, kind| {
-        let position = Place {
-            first: Index(1),
-            epoch: TERM,
-            previous: Epoch::ZERO,
-            kind,
-        };
+        let position = Place { first: Index(1), epoch: TERM, previous: Epoch::ZERO, kind };
         let run = Run::single(position, &members(&[1, 2], &[], DISK).to_entry());
         let (mut node, term, commit) = (start_node_3(disk, []), 1, Index(1));
         node.receive(1, Message::Append { term, run, commit });
         node.report_snapshot(Index(1), TERM);
         node.protocol.snapshot().is_some()
     };
-    assert!(!takes_snapshot(
-        OwnDisk::replacement(DISK),
-        EntryKind::Command
-    ));
-    assert!(takes_snapshot(
-        OwnDisk::replacement(DISK),
-        EntryKind::Membership
-    ));
+    assert!(!takes_snapshot(OwnDisk::replacement(DISK), EntryKind::Command));
+    assert!(takes_snapshot(OwnDisk::replacement(DISK), EntryKind::Membership));
     assert!(takes_snapshot(OwnDisk::initial(DISK), EntryKind::Command));
 }
 
@@ -187,10 +162,7 @@ fn a_new_disk_takes_no_snapshot_before_its_log_has_a_membership_entry() {
 #[test]
 fn a_node_that_has_missed_a_change_stops_raising_its_term() {
     let raises_term = |candidate, last_index, hears_leader| {
-        let config = Config {
-            pre_vote: false,
-            ..config(2, 3)
-        };
+        let config = Config { pre_vote: false, ..config(2, 3) };
         let mut node = Node::with_records(config, membership_log(2));
         expire_election_timeout(&mut node);
         node.receive(candidate, request_vote(1, last_index, false));
@@ -202,10 +174,7 @@ fn a_node_that_has_missed_a_change_stops_raising_its_term() {
         node.protocol.status().term > 2
     };
     assert!(!raises_term(9, 3, false));
-    assert!(
-        raises_term(9, 2, false),
-        "its log shows no later membership"
-    );
+    assert!(raises_term(9, 2, false), "its log shows no later membership");
     assert!(raises_term(1, 3, false), "this node's campaigns reach it");
     assert!(raises_term(9, 3, true));
 }
@@ -231,19 +200,11 @@ fn a_learner_that_blocks_the_only_candidate_leads_until_the_logs_agree() {
     let unnamed_disk = DiskId::default();
     let add_learner_record = append_record(1, 1, Some(members(&[1, 2, 3], &[4], unnamed_disk)));
     let promotion_record = append_record(2, 1, Some(members(&[1, 2, 3, 4], &[], unnamed_disk)));
-    let logs = [
-        Some(promotion_record),
-        None,
-        None,
-        Some(append_record(2, 2, None)),
-    ];
+    let logs = [Some(promotion_record), None, None, Some(append_record(2, 2, None))];
     let nodes = logs.into_iter().zip(1..).map(|(second_entry, node)| {
         let (term, vote) = (2, None);
         let common_records = [Record::HardState { term, vote }, add_learner_record.clone()];
-        Node::with_records(
-            config(node, 3),
-            common_records.into_iter().chain(second_entry),
-        )
+        Node::with_records(config(node, 3), common_records.into_iter().chain(second_entry))
     });
     let mut group = Group(nodes.collect());
     let run_election = |group: &mut Group, node| {

@@ -54,37 +54,20 @@ fn a_released_part_of_an_overwritten_suffix_leaves_no_gap() {
 fn no_entry_is_delivered_until_the_entry_that_it_replaces_is_gone_from_the_disk() {
     // The index of the new leader's entry, and whether it is delivered before the sync.
     for (index, is_delivered_before_sync) in [(2, false), (3, true)] {
-        let disk = [
-            append(1, 0, 1),
-            append(2, 1, 1),
-            Record::HardState {
-                term: 2,
-                vote: None,
-            },
-        ];
+        let disk = [append(1, 0, 1), append(2, 1, 1), Record::HardState { term: 2, vote: None }];
         let mut cluster = Cluster::default();
         let node = Node::recover(config(1, 3), (1..).map(Lsn).zip(disk));
         cluster.start(1, node.expect("a legal disk"));
         cluster.syncs_immediately = false;
-        let Record::Append { run } = append(index, 1, 2) else {
-            unreachable!()
-        };
+        let Record::Append { run } = append(index, 1, 2) else { unreachable!() };
         let commit = Index(index);
-        let message = Message::Append {
-            term: 2,
-            run,
-            commit,
-        };
+        let message = Message::Append { term: 2, run, commit };
         let is_delivered = |cluster: &Cluster<Raft>| {
             let mut events = cluster[1].events.iter();
             events.any(|event| matches!(event, Event::Committed(run) if run.last() == commit))
         };
         cluster.receive(2, 1, message);
-        assert_eq!(
-            is_delivered(&cluster),
-            is_delivered_before_sync,
-            "entry {index}"
-        );
+        assert_eq!(is_delivered(&cluster), is_delivered_before_sync, "entry {index}");
         cluster.sync(1);
         assert!(is_delivered(&cluster), "entry {index}");
     }

@@ -120,17 +120,12 @@ fn rf87_sessions_are_in_the_snapshot() {
     assert_eq!(first_node.version(), 1);
 
     let mut second_node = Node::new(2, Limits::default());
-    let restore_result = second_node
-        .service
-        .restore(first_node.service.frozen(), &mut second_node.outbox);
+    let restore_result =
+        second_node.service.restore(first_node.service.frozen(), &mut second_node.outbox);
     assert_eq!(restore_result, Ok(()));
     assert_eq!(second_node.service.applied(), Index(2));
     second_node.commit(first_write.clone());
-    assert_eq!(
-        second_node.version(),
-        1,
-        "an old duplicate was executed again"
-    );
+    assert_eq!(second_node.version(), 1, "an old duplicate was executed again");
     first_node.call(2, put("second"));
     let second_write = first_node.take_proposed();
     second_node.commit(second_write);
@@ -148,19 +143,10 @@ fn a_restore_responds_only_to_unanswered_calls() {
         let mut old_leader = Node::new(1, Limits::default());
         old_leader.call(0, Bytes::new());
         old_leader.call(1, put("first"));
-        let [
-            Request::Propose {
-                token: Some(token), ..
-            },
-        ] = old_leader.outbox.requests[..]
-        else {
+        let [Request::Propose { token: Some(token), .. }] = old_leader.outbox.requests[..] else {
             panic!("{:?}", old_leader.outbox.requests);
         };
-        old_leader.deliver(Event::Appended {
-            token,
-            first: Index(1),
-            epoch: Epoch::of_term(1),
-        });
+        old_leader.deliver(Event::Appended { token, first: Index(1), epoch: Epoch::of_term(1) });
         let mut new_leader = Node::new(2, Limits::default());
         for (sequence, body) in [(0, Bytes::new()), (1, put("first")), (2, put("second"))] {
             new_leader.call(sequence, body);
@@ -170,25 +156,17 @@ fn a_restore_responds_only_to_unanswered_calls() {
             }
             new_leader.commit(commands);
         }
-        let restore_result = old_leader
-            .service
-            .restore(new_leader.service.frozen(), &mut old_leader.outbox);
+        let restore_result =
+            old_leader.service.restore(new_leader.service.frozen(), &mut old_leader.outbox);
         assert_eq!(restore_result, Ok(()));
-        assert_eq!(
-            old_leader.outbox.answers.len(),
-            2,
-            "{applied_count} applied"
-        );
+        assert_eq!(old_leader.outbox.answers.len(), 2, "{applied_count} applied");
     }
 }
 
 /// RF-54: a node that may serve a read waits until it has applied the read index.
 #[test]
 fn rf54_a_read_waits_until_its_index_is_applied() {
-    let limits = Limits {
-        reads_anywhere: true,
-        ..Limits::default()
-    };
+    let limits = Limits { reads_anywhere: true, ..Limits::default() };
     let mut leader = Node::new(1, limits);
     leader.call(0, Bytes::new());
     let open_session = leader.take_proposed();
@@ -196,44 +174,26 @@ fn rf54_a_read_waits_until_its_index_is_applied() {
     let write = leader.take_proposed();
 
     let mut follower = Node::new(2, limits);
-    follower.deliver(Event::LeaderChanged {
-        epoch: Epoch::of_term(1),
-        leader: Some(NodeId(1)),
-    });
+    follower.deliver(Event::LeaderChanged { epoch: Epoch::of_term(1), leader: Some(NodeId(1)) });
     follower.commit(open_session);
     let read_call = follower.call(1, kv::encode(&get()));
     let [Request::Read { token }] = follower.outbox.requests[..] else {
         panic!("{:?}", follower.outbox.requests);
     };
-    assert!(
-        follower.outbox.answers.is_empty(),
-        "it asks its protocol first"
-    );
-    follower.deliver(Event::ReadReady {
-        token,
-        index: Index(2),
-    });
-    assert!(
-        follower.outbox.answers.is_empty(),
-        "it has not applied so far"
-    );
+    assert!(follower.outbox.answers.is_empty(), "it asks its protocol first");
+    follower.deliver(Event::ReadReady { token, index: Index(2) });
+    assert!(follower.outbox.answers.is_empty(), "it has not applied so far");
     follower.commit(write);
     let (call_id, Answer::Done(result)) = follower.outbox.answers.remove(0) else {
         panic!("refused");
     };
     assert_eq!(call_id, read_call);
     let result = decode_outcome(result);
-    assert!(
-        matches!(&result, Outcome::Value { value, .. } if value == "seen"),
-        "{result:?}"
-    );
+    assert!(matches!(&result, Outcome::Value { value, .. } if value == "seen"), "{result:?}");
 
     // Only the leader accepts writes.
     follower.call(2, put("not here"));
-    assert!(matches!(
-        follower.outbox.answers[..],
-        [(_, Answer::Refused(_))]
-    ));
+    assert!(matches!(follower.outbox.answers[..], [(_, Answer::Refused(_))]));
 }
 
 /// A leader lost its entries, and leads again. Another node may still have them, and be elected before anything else is
@@ -243,21 +203,12 @@ fn a_command_appended_in_an_older_term_may_still_be_applied() {
     let mut node = Node::new(1, Limits::default());
     let call = node.call(0, Bytes::new());
     for term in [1, 3] {
-        let [
-            Request::Propose {
-                token: Some(token), ..
-            },
-        ] = node.outbox.requests[..]
-        else {
+        let [Request::Propose { token: Some(token), .. }] = node.outbox.requests[..] else {
             panic!("{:?}", node.outbox.requests);
         };
         node.outbox.requests.clear();
         let (first_index, epoch) = (Index(5), Epoch::of_term(term));
-        node.deliver(Event::Appended {
-            token,
-            first: first_index,
-            epoch,
-        });
+        node.deliver(Event::Appended { token, first: first_index, epoch });
         if term == 1 {
             node.call(0, Bytes::new());
         }
@@ -269,15 +220,10 @@ fn a_command_appended_in_an_older_term_may_still_be_applied() {
 /// not wait behind them.
 #[test]
 fn a_deposed_leader_redirects_clients_even_when_it_accepts_no_more_calls() {
-    let limits = Limits {
-        calls_max: 1,
-        ..Limits::default()
-    };
+    let limits = Limits { calls_max: 1, ..Limits::default() };
     let mut node = Node::new(1, limits);
-    let leader_changed = |leader, term| Event::LeaderChanged {
-        leader,
-        epoch: Epoch::of_term(term),
-    };
+    let leader_changed =
+        |leader, term| Event::LeaderChanged { leader, epoch: Epoch::of_term(term) };
     node.deliver(leader_changed(Some(NodeId(1)), 1));
     node.call(0, Bytes::new());
     let busy_call = node.call(1, put("more"));
@@ -286,10 +232,7 @@ fn a_deposed_leader_redirects_clients_even_when_it_accepts_no_more_calls() {
     let rejection = |refusal| Answer::Refused(refusal);
     assert_eq!(
         node.outbox.answers,
-        [
-            (busy_call, rejection(Refusal::Busy)),
-            (late_call, rejection(Refusal::NotLeader(None)))
-        ]
+        [(busy_call, rejection(Refusal::Busy)), (late_call, rejection(Refusal::NotLeader(None)))]
     );
 }
 
@@ -297,10 +240,7 @@ fn a_deposed_leader_redirects_clients_even_when_it_accepts_no_more_calls() {
 /// twice.
 #[test]
 fn a_long_log_gets_one_snapshot_however_often_the_node_asks() {
-    let limits = Limits {
-        snapshot_bytes: usize::MAX,
-        ..Limits::default()
-    };
+    let limits = Limits { snapshot_bytes: usize::MAX, ..Limits::default() };
     let mut node = Node::new(1, limits);
     node.call(0, Bytes::new());
     let open_session = node.take_proposed();
@@ -353,19 +293,10 @@ fn a_repeat_whose_result_was_lost_in_a_crash_is_rejected_as_of_an_expired_sessio
         node.commit(commands);
     }
     let retry_call = node.call(1, Bytes::new());
-    let [
-        Request::Propose {
-            token: Some(token), ..
-        },
-    ] = node.outbox.requests[..]
-    else {
+    let [Request::Propose { token: Some(token), .. }] = node.outbox.requests[..] else {
         panic!("{:?}", node.outbox.requests);
     };
-    node.deliver(Event::Appended {
-        token,
-        first: Index(3),
-        epoch: Epoch::of_term(1),
-    });
+    node.deliver(Event::Appended { token, first: Index(3), epoch: Epoch::of_term(1) });
     let retry_commands = node.take_proposed();
     node.commit(retry_commands);
     let rejection = Answer::Refused(Refusal::SessionExpired);
@@ -379,11 +310,7 @@ fn a_state_that_is_ahead_of_the_log_of_its_group_stops_the_node() {
     let mut writer = Node::with_machine(1, OnDiskMachine, Limits::default());
     writer.call(0, Bytes::new());
     let (token, first_index) = (Token(1), index);
-    writer.deliver(Event::Appended {
-        token,
-        first: first_index,
-        epoch,
-    });
+    writer.deliver(Event::Appended { token, first: first_index, epoch });
     let commands = writer.take_proposed();
     writer.commit(commands);
 
@@ -414,8 +341,7 @@ impl StateMachine for BatchRecorder {
     }
 
     fn end_batch(&mut self) {
-        self.batch_sizes
-            .push(std::mem::take(&mut self.current_batch_size));
+        self.batch_sizes.push(std::mem::take(&mut self.current_batch_size));
     }
 
     type Snapshot = std::iter::Empty<Bytes>;
@@ -432,10 +358,7 @@ impl StateMachine for BatchRecorder {
 
 #[test]
 fn commands_that_are_committed_together_are_one_batch() {
-    let limits = Limits {
-        snapshot_bytes: 1,
-        ..Limits::default()
-    };
+    let limits = Limits { snapshot_bytes: 1, ..Limits::default() };
     let mut node = Node::with_machine(1, BatchRecorder::default(), limits);
     // The last batch holds only a repeated command, which is not applied.
     for sequences in [0..=3, 4..=4, 4..=4] {

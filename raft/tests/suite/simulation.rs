@@ -35,10 +35,7 @@ fn three_hundred_seeds_keep_every_guarantee() {
 /// snapshots are taken and received, and reads are served.
 #[test]
 fn members_change_leaders_hand_over_and_reads_are_served() {
-    let traced_settings = Settings {
-        trace: true,
-        ..Settings::default()
-    };
+    let traced_settings = Settings { trace: true, ..Settings::default() };
     let trace_patterns = [
         "Append { run: [", // followed by `Membership`
         "MembersChanged",
@@ -60,10 +57,7 @@ fn members_change_leaders_hand_over_and_reads_are_served() {
         }
     }
     println!("40 seeds: {trace_patterns:?} {match_counts:?}");
-    assert!(
-        match_counts.iter().all(|count| *count > 40),
-        "{trace_patterns:?} {match_counts:?}"
-    );
+    assert!(match_counts.iter().all(|count| *count > 40), "{trace_patterns:?} {match_counts:?}");
 }
 
 /// With quiescence, heartbeats are short enough that groups quiesce between client calls.
@@ -111,10 +105,8 @@ fn a_node_that_lacks_few_entries_is_sent_no_snapshot() {
     let retain_entries = |options: &mut raft::Options| {
         (options.snapshot_bytes, options.keep_bytes) = (60, 1 << 30);
     };
-    let settings = Settings {
-        faults: vec![FaultKind::Kill, FaultKind::Powerloss],
-        ..Settings::default()
-    };
+    let settings =
+        Settings { faults: vec![FaultKind::Kill, FaultKind::Powerloss], ..Settings::default() };
     for seed in 0..100 {
         let mut active_transfers = BTreeSet::new();
         let check_snapshot_transfers = move |_, world: &World<Raft>, node: NodeId| {
@@ -163,10 +155,8 @@ fn without_the_quorum_check_safety_holds() {
 /// lost.
 #[test]
 fn a_leader_shows_healthy_followers_as_active_at_any_time() {
-    let laboratory = Laboratory::<raft::Options> {
-        settle: Duration::from_secs(2),
-        ..Laboratory::default()
-    };
+    let laboratory =
+        Laboratory::<raft::Options> { settle: Duration::from_secs(2), ..Laboratory::default() };
     let mut world = laboratory.world::<Raft>().expect("it starts");
     let mut observation_count = 0;
     let deadline = world.now() + Duration::from_secs(1);
@@ -219,10 +209,7 @@ mod planted {
                 undetected_bugs.push(fault);
             }
         }
-        assert!(
-            undetected_bugs.is_empty(),
-            "{undetected_bugs:?} survived their seeds"
-        );
+        assert!(undetected_bugs.is_empty(), "{undetected_bugs:?} survived their seeds");
     }
 }
 
@@ -231,14 +218,9 @@ mod planted {
 fn the_released_entry_points_take_the_steps_of_their_replacements() {
     use OperatorTasks::{All, ReplaceDisks, ReplaceNodes};
     use consensus_core::{Protocol, sim};
-    let settings = &Settings {
-        operations: 20,
-        ..Settings::default()
-    };
-    let (options, new_operator) = (
-        || RunOptions::<Raft>::new(settings),
-        sim::OperatorRun::<Raft>::default,
-    );
+    let settings = &Settings { operations: 20, ..Settings::default() };
+    let (options, new_operator) =
+        (|| RunOptions::<Raft>::new(settings), sim::OperatorRun::<Raft>::default);
     let allow_quiescence: fn(&mut Raft) = |node| Protocol::may_rest(node, 1);
     for (deprecated_outcome, options) in [
         (
@@ -249,10 +231,7 @@ fn the_released_entry_points_take_the_steps_of_their_replacements() {
             sim::run_hosted(1, settings, &|_| {}, allow_quiescence, None, None),
             options().with_quiescence(allow_quiescence),
         ),
-        (
-            sim::run_groups::<Raft>(1, settings, 2, &|_| {}, None),
-            options().with_groups(2),
-        ),
+        (sim::run_groups::<Raft>(1, settings, 2, &|_| {}, None), options().with_groups(2)),
         (
             sim::run_operated::<Raft>(1, settings, &|_| {}, None).0,
             options().with_operator(ReplaceNodes),
@@ -261,19 +240,13 @@ fn the_released_entry_points_take_the_steps_of_their_replacements() {
             sim::run_readmitted::<Raft>(1, settings, &|_| {}, None, None).0,
             options().with_operator(ReplaceDisks),
         ),
-        (
-            sim::run_with_operator(1, settings, new_operator()).0,
-            options().with_operator(All),
-        ),
+        (sim::run_with_operator(1, settings, new_operator()).0, options().with_operator(All)),
         (
             sim::run_groups_with_operator(1, settings, 2, new_operator()).0,
             options().with_operator(All).with_groups(2),
         ),
     ] {
         assert!(deprecated_outcome.events > 0, "{options:?}");
-        assert_eq!(
-            deprecated_outcome.trace_hash,
-            simulate(1, options).outcome.trace_hash
-        );
+        assert_eq!(deprecated_outcome.trace_hash, simulate(1, options).outcome.trace_hash);
     }
 }

@@ -5,10 +5,7 @@ use raft::{Message, Options, Raft};
 use std::time::Duration;
 
 fn options() -> Options {
-    Options {
-        keep_bytes: 0,
-        ..Options::default()
-    }
+    Options { keep_bytes: 0, ..Options::default() }
 }
 
 consensus_core::contract_tests! { snapshots for Raft:

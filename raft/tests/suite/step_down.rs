@@ -16,16 +16,11 @@ fn leader_known_to(world: &World<Raft>, node: NodeId) -> Option<NodeId> {
 /// others are a majority only with the snapshot's receiver.
 #[test]
 fn the_messages_of_a_leader_that_has_stepped_down_delay_no_election() {
-    let laboratory = Laboratory::<Options> {
-        settle: Duration::from_secs(2),
-        ..Laboratory::default()
-    };
+    let laboratory =
+        Laboratory::<Options> { settle: Duration::from_secs(2), ..Laboratory::default() };
     let mut world = laboratory.world::<Raft>().expect("it starts");
     let old_leader = leader_known_to(&world, NodeId(1)).expect("one leads");
-    let followers: Vec<NodeId> = (1..=3)
-        .map(NodeId)
-        .filter(|node| *node != old_leader)
-        .collect();
+    let followers: Vec<NodeId> = (1..=3).map(NodeId).filter(|node| *node != old_leader).collect();
     for follower in &followers {
         world.cut(old_leader, *follower);
         world.cut(*follower, old_leader);
@@ -37,11 +32,7 @@ fn the_messages_of_a_leader_that_has_stepped_down_delay_no_election() {
             world.step().expect("no violation");
         }
         let (peer, id) = (old_leader, SnapshotId(1));
-        let progress_report = Request::SnapshotProgress {
-            peer,
-            id,
-            bytes: transferred_bytes,
-        };
+        let progress_report = Request::SnapshotProgress { peer, id, bytes: transferred_bytes };
         let node_index = usize::from(followers[0].0) - 1;
         let input_result = world.input(node_index, Input::Request(progress_report));
         input_result.expect("no violation");
@@ -49,10 +40,7 @@ fn the_messages_of_a_leader_that_has_stepped_down_delay_no_election() {
         if new_leader.is_some_and(|new_leader| new_leader != old_leader)
             && new_leader == leader_known_to(&world, followers[1])
         {
-            assert!(
-                transferred_bytes > 50,
-                "bytes that move are contact, for a while"
-            );
+            assert!(transferred_bytes > 50, "bytes that move are contact, for a while");
             return;
         }
     }

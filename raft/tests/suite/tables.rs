@@ -40,10 +40,7 @@ fn rf08_the_last_term_decides_then_the_length() {
         {
             for is_pre_vote in [false, true] {
                 let mut records = vec![hard_state(7)];
-                records.extend(log_with_terms(&vec![
-                    voter_last_term;
-                    voter_last_index as usize
-                ]));
+                records.extend(log_with_terms(&vec![voter_last_term; voter_last_index as usize]));
                 let mut voter = Node::with_records(config(1, 3), records);
                 voter.receive(
                     2,
@@ -118,63 +115,22 @@ fn higher_term_messages() -> Vec<Message> {
         kind: EntryKind::Noop,
     };
     let run = Run::single(run_position, b"");
-    let denied_vote = |is_pre_vote| Message::Vote {
-        term,
-        granted: false,
-        pre: is_pre_vote,
-    };
+    let denied_vote = |is_pre_vote| Message::Vote { term, granted: false, pre: is_pre_vote };
     vec![
         denied_vote(false),
         denied_vote(true),
-        Message::RequestVote {
-            term,
-            last: last_index,
-            last_term: 1,
-            pre: false,
-            transfer: true,
-        },
+        Message::RequestVote { term, last: last_index, last_term: 1, pre: false, transfer: true },
         Message::Append { term, run, commit },
-        Message::Appended {
-            term,
-            matched: index,
-        },
-        Message::Conflict {
-            term,
-            asked: index,
-            hint: index,
-            hint_term: 1,
-        },
-        Message::Heartbeat {
-            term,
-            commit,
-            round: 1,
-        },
+        Message::Appended { term, matched: index },
+        Message::Conflict { term, asked: index, hint: index, hint_term: 1 },
+        Message::Heartbeat { term, commit, round: 1 },
         Message::Heard { term, round: 1 },
         Message::Commit { term, commit },
-        Message::InstallSnapshot {
-            term,
-            manifest: manifest(1),
-        },
-        Message::TimeoutNow {
-            term,
-            last: last_index,
-        },
-        Message::ReadIndex {
-            term,
-            boot: Boot(1),
-            number: 1,
-        },
-        Message::ReadIndexed {
-            term,
-            boot: Boot(1),
-            number: 1,
-            index,
-        },
-        Message::Removed {
-            term,
-            index: Index(2),
-            members: Box::default(),
-        },
+        Message::InstallSnapshot { term, manifest: manifest(1) },
+        Message::TimeoutNow { term, last: last_index },
+        Message::ReadIndex { term, boot: Boot(1), number: 1 },
+        Message::ReadIndexed { term, boot: Boot(1), number: 1, index },
+        Message::Removed { term, index: Index(2), members: Box::default() },
     ]
 }
 
@@ -197,10 +153,7 @@ fn rf34_every_message_of_a_higher_term_ends_leadership() {
 
         leader.events.clear();
         leader.batch([
-            Input::Receive {
-                from: NodeId(2),
-                message: message.clone(),
-            },
+            Input::Receive { from: NodeId(2), message: message.clone() },
             Input::Request(Request::Read { token: Token(2) }),
             Input::Request(Request::Propose {
                 token: Some(Token(3)),
@@ -224,14 +177,10 @@ fn rf34_every_message_of_a_higher_term_ends_leadership() {
 #[test]
 fn rf35_nothing_is_sent_under_a_term_that_another_leads() {
     let inputs = || {
-        let higher_term_input = Input::Receive {
-            from: NodeId(2),
-            message: Message::Heard { term: 2, round: 0 },
-        };
-        let propose = Input::Request(Request::Propose {
-            token: None,
-            commands: Commands::one(b"x"),
-        });
+        let higher_term_input =
+            Input::Receive { from: NodeId(2), message: Message::Heard { term: 2, round: 0 } };
+        let propose =
+            Input::Request(Request::Propose { token: None, commands: Commands::one(b"x") });
         [
             higher_term_input,
             propose,
@@ -266,22 +215,14 @@ fn rf35_nothing_is_sent_under_a_term_that_another_leads() {
 /// Repairs the log of node 2 under node 1, whose log node 3 shares. Returns the number of rejected
 /// appends, if node 1 is elected.
 fn repair_and_count_rejections(leader_terms: &[u64], follower_terms: &[u64]) -> usize {
-    let max_term = leader_terms
-        .iter()
-        .chain(follower_terms)
-        .max()
-        .copied()
-        .unwrap_or(0);
+    let max_term = leader_terms.iter().chain(follower_terms).max().copied().unwrap_or(0);
     let start_node = |(id, terms)| {
         let mut records = log_with_terms(terms);
         records.push(hard_state(max_term));
         Node::with_records(config(id, 3), records)
     };
-    let mut group = Group(
-        [(1, leader_terms), (2, follower_terms), (3, leader_terms)]
-            .map(start_node)
-            .into(),
-    );
+    let mut group =
+        Group([(1, leader_terms), (2, follower_terms), (3, leader_terms)].map(start_node).into());
     let mut rejection_count = 0;
     group.campaign(1);
     group.settle(|from, message| {
@@ -295,9 +236,7 @@ fn repair_and_count_rejections(leader_terms: &[u64], follower_terms: &[u64]) -> 
         });
         let entries = runs.flat_map(|run| {
             let indexes = run.first().0..;
-            indexes
-                .zip(run.iter())
-                .map(|(index, entry)| (Index(index), entry.to_vec()))
+            indexes.zip(run.iter()).map(|(index, entry)| (Index(index), entry.to_vec()))
         });
         entries.collect()
     };
@@ -308,14 +247,8 @@ fn repair_and_count_rejections(leader_terms: &[u64], follower_terms: &[u64]) -> 
         leader_terms.len() + 1,
         "{leader_terms:?} over {follower_terms:?}"
     );
-    assert_eq!(
-        committed_1, committed_2,
-        "{leader_terms:?} over {follower_terms:?}"
-    );
-    assert_eq!(
-        committed_1, committed_3,
-        "{leader_terms:?} over {follower_terms:?}"
-    );
+    assert_eq!(committed_1, committed_2, "{leader_terms:?} over {follower_terms:?}");
+    assert_eq!(committed_1, committed_3, "{leader_terms:?} over {follower_terms:?}");
     rejection_count
 }
 
@@ -351,11 +284,8 @@ fn rf43_figure_7_is_repaired_in_as_many_steps_as_terms() {
 fn all_logs_up_to(length: usize) -> Vec<Vec<u64>> {
     let mut logs = vec![vec![]];
     for position in 0..length {
-        let longest_logs: Vec<_> = logs
-            .iter()
-            .filter(|log| log.len() == position)
-            .cloned()
-            .collect();
+        let longest_logs: Vec<_> =
+            logs.iter().filter(|log| log.len() == position).cloned().collect();
         for log in longest_logs {
             let min_term = log.last().copied().unwrap_or(1);
             logs.extend((min_term..=3).map(|term| [&log[..], &[term]].concat()));
@@ -411,9 +341,7 @@ fn compacted_disk() -> (Disk, Vec<(Lsn, Lsn)>) {
         }
         node.report_snapshot(Index(last_index), Epoch::of_term(1));
         let last_written_lsn = |node: &Node| node.disk.last_key_value().map(|(lsn, _)| *lsn);
-        node.batch([Input::Reclaim(
-            last_written_lsn(&node).expect("something").next(),
-        )]);
+        node.batch([Input::Reclaim(last_written_lsn(&node).expect("something").next())]);
         written_and_released_lsns
             .push((last_written_lsn(&node).expect("something"), node.released));
     }
@@ -435,24 +363,19 @@ fn rf83_every_order_of_snapshot_and_compaction_boots_and_a_gap_does_not() {
     let (disk, compaction_steps) = compacted_disk();
     let mut checked_count = 0;
     for (position, (lsn, record)) in disk.iter().enumerate() {
-        let past_steps = compaction_steps
-            .iter()
-            .filter(|(written_lsn, _)| written_lsn <= lsn);
+        let past_steps = compaction_steps.iter().filter(|(written_lsn, _)| written_lsn <= lsn);
         let released_lsn = past_steps.map(|(_, released_lsn)| *released_lsn).max();
         let released_lsn = released_lsn.unwrap_or(Lsn(1));
         let written_records = &disk[..=position];
-        let last_index = written_records
-            .iter()
-            .fold(Index::ZERO, |last_index, (_, record)| match record {
+        let last_index =
+            written_records.iter().fold(Index::ZERO, |last_index, (_, record)| match record {
                 Record::Append { run } => run.last(),
                 _ => last_index,
             });
-        let snapshot_indexes = written_records
-            .iter()
-            .filter_map(|(_, record)| match record {
-                Record::Snapshot { manifest } => Some(manifest.index),
-                _ => None,
-            });
+        let snapshot_indexes = written_records.iter().filter_map(|(_, record)| match record {
+            Record::Snapshot { manifest } => Some(manifest.index),
+            _ => None,
+        });
         let newest_snapshot_index = snapshot_indexes.max().unwrap_or(Index::ZERO);
         // The disk may have deleted anything from none to all of the released records.
         for first_retained_lsn in [Lsn(1), Lsn(released_lsn.0 / 2), released_lsn] {
@@ -474,9 +397,8 @@ fn rf83_every_order_of_snapshot_and_compaction_boots_and_a_gap_does_not() {
     // Drop one entry more than was released.
     let (written_lsn, released_lsn) = compaction_steps[0];
     let recover_without = |dropped_count: usize| {
-        let retained_records = disk
-            .iter()
-            .filter(|(lsn, _)| (released_lsn..=written_lsn).contains(lsn));
+        let retained_records =
+            disk.iter().filter(|(lsn, _)| (released_lsn..=written_lsn).contains(lsn));
         let later_appends = disk
             .iter()
             .filter(|(lsn, record)| *lsn > written_lsn && matches!(record, Record::Append { .. }));
@@ -487,9 +409,7 @@ fn rf83_every_order_of_snapshot_and_compaction_boots_and_a_gap_does_not() {
     let error = recover_without(1).expect_err("the entry after the snapshot is missing");
     assert!(error.contains("the log begins in its middle"), "{error}");
     // Drop the beginning of a log that has no snapshot.
-    let appends = disk
-        .iter()
-        .filter(|(_, r)| matches!(r, Record::Append { .. }));
+    let appends = disk.iter().filter(|(_, r)| matches!(r, Record::Append { .. }));
     let tail: Vec<_> = appends.skip(30).take(20).cloned().collect();
     let error = recover_log_range(&tail).expect_err("the beginning is missing");
     assert!(error.contains("the log begins in its middle"), "{error}");

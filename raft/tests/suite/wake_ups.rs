@@ -9,10 +9,7 @@ use consensus_core::{
 use raft::Raft;
 
 fn propose() -> Input<Raft> {
-    Input::Request(Request::Propose {
-        token: Some(Token(7)),
-        commands: Commands::one(b"x"),
-    })
+    Input::Request(Request::Propose { token: Some(Token(7)), commands: Commands::one(b"x") })
 }
 
 #[test]
@@ -27,8 +24,5 @@ fn an_application_is_woken_for_a_command_when_it_is_committed() {
     group.node(1).batch([propose()]);
     assert_eq!(urgent_events(&mut group), []);
     group.settle(|_, _| {});
-    assert!(matches!(
-        urgent_events(&mut group)[..],
-        [Event::Committed(_)]
-    ));
+    assert!(matches!(urgent_events(&mut group)[..], [Event::Committed(_)]));
 }

@@ -6,10 +6,7 @@ use consensus_core::{
 use threephase::{Mode, Options, Record, ThreePhase, Timer};
 
 fn options_for_both_modes() -> [Options; 2] {
-    [Mode::Classic, Mode::Quorum].map(|mode| Options {
-        mode,
-        ..Options::default()
-    })
+    [Mode::Classic, Mode::Quorum].map(|mode| Options { mode, ..Options::default() })
 }
 
 fn live_count(node: &ThreePhase) -> usize {

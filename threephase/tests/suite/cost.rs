@@ -22,10 +22,7 @@ fn measure_cost(
     participant_count: u16,
     all_vote_yes: bool,
 ) -> Bill {
-    let options = Options {
-        mode,
-        ..Options::default()
-    };
+    let options = Options { mode, ..Options::default() };
     let laboratory = Laboratory {
         nodes: usize::from(first_participant + participant_count - 1),
         options,
@@ -36,13 +33,10 @@ fn measure_cost(
     };
     let vote_of = |i: u16| match all_vote_yes || i + 1 < participant_count {
         true => Vote::Yes { redo: Bytes::new() },
-        false => Vote::No {
-            reason: Bytes::new(),
-        },
+        false => Vote::No { reason: Bytes::new() },
     };
-    let votes: Vec<_> = (0..participant_count)
-        .map(|i| (NodeId(first_participant + i), vote_of(i)))
-        .collect();
+    let votes: Vec<_> =
+        (0..participant_count).map(|i| (NodeId(first_participant + i), vote_of(i))).collect();
     let cost = laboratory.transact::<ThreePhase>(&votes);
     cost.expect("nothing stands in the way")
 }
@@ -58,13 +52,7 @@ fn delays_and_syncs(elapsed: Duration) -> (u128, u128) {
 fn counts_per_node(cost: &Bill) -> Vec<(u64, u64, u64)> {
     let counts = cost.counts.iter();
     counts
-        .map(|node_counts| {
-            (
-                node_counts.records,
-                node_counts.forced,
-                node_counts.messages,
-            )
-        })
+        .map(|node_counts| (node_counts.records, node_counts.forced, node_counts.messages))
         .collect()
 }
 
@@ -78,10 +66,7 @@ fn a_separate_coordinator_takes_five_delays_and_six_messages_per_participant() {
         assert_eq!(cost.outcome, Some(Outcome::Commit));
         // A vote, a pre-commit and the decision, one after the other.
         assert_eq!(
-            (
-                delays_and_syncs(cost.answered),
-                delays_and_syncs(cost.known)
-            ),
+            (delays_and_syncs(cost.answered), delays_and_syncs(cost.known)),
             ((4, 3), (5, 4))
         );
         // N votes, N pre-commits and the decision.
@@ -106,10 +91,7 @@ fn a_co_located_coordinator_saves_one_message_per_round() {
         let participant_count = u64::from(participant_count);
         assert_eq!(cost.outcome, Some(Outcome::Commit));
         assert_eq!(
-            (
-                delays_and_syncs(cost.answered),
-                delays_and_syncs(cost.known)
-            ),
+            (delays_and_syncs(cost.answered), delays_and_syncs(cost.known)),
             ((4, 3), (5, 4))
         );
         assert_eq!(cost.writes_answered, 2 * participant_count + 1);
@@ -133,10 +115,7 @@ fn quorum_mode_costs_no_extra_messages() {
                 delays_and_syncs(quorum_cost.answered),
                 delays_and_syncs(classic_cost.answered)
             );
-            assert_eq!(
-                delays_and_syncs(quorum_cost.known),
-                delays_and_syncs(classic_cost.known)
-            );
+            assert_eq!(delays_and_syncs(quorum_cost.known), delays_and_syncs(classic_cost.known));
         }
     }
 }
@@ -154,10 +133,7 @@ fn an_abort_costs_one_phase_and_no_record_at_the_coordinator() {
         assert_eq!((no_voter_counts.0, no_voter_counts.1), (0, 0));
         // The other participants log a vote and an abort.
         let yes_voter_counts = &counts[1..counts.len() - 1];
-        assert!(
-            yes_voter_counts.iter().all(|(_, forced, _)| *forced == 2),
-            "{counts:?}"
-        );
+        assert!(yes_voter_counts.iter().all(|(_, forced, _)| *forced == 2), "{counts:?}");
         assert_eq!(cost.messages(), 4 * u64::from(participant_count));
     }
 }

@@ -26,11 +26,7 @@ fn deliver(cluster: &mut Cluster, from: u16, to: u16, predicate: fn(&Message) ->
 /// Three sites, each a participant, quorums of two. All have voted yes, the coordinator's
 /// pre-commits are in flight, and node 3 has been asked by node 2, which campaigns.
 fn cluster_with_election_started(fault: Option<PlantedBug>) -> Cluster {
-    let options = Options {
-        mode: Mode::Quorum,
-        fault,
-        ..Options::default()
-    };
+    let options = Options { mode: Mode::Quorum, fault, ..Options::default() };
     let mut cluster = Cluster::new(3, &options);
     if fault.is_some() {
         // The test continues past the property that detects the bug first.
@@ -38,9 +34,7 @@ fn cluster_with_election_started(fault: Option<PlantedBug>) -> Cluster {
     }
     cluster.begin(1, &[1, 2, 3]);
     for node in [2, 3] {
-        deliver(&mut cluster, 1, node, |m| {
-            matches!(m, Message::CanCommit { .. })
-        });
+        deliver(&mut cluster, 1, node, |m| matches!(m, Message::CanCommit { .. }));
         deliver(&mut cluster, node, 1, |m| matches!(m, Message::Vote { .. }));
     }
     cluster.expire(2, Timer::Participant(TRANSACTION));
@@ -51,9 +45,7 @@ fn cluster_with_election_started(fault: Option<PlantedBug>) -> Cluster {
 /// Node 3 gets the coordinator's pre-commit after it has reported.
 fn cluster_with_pre_commit_after_report(fault: Option<PlantedBug>) -> Cluster {
     let mut cluster = cluster_with_election_started(fault);
-    deliver(&mut cluster, 1, 3, |m| {
-        matches!(m, Message::PreCommit { .. })
-    });
+    deliver(&mut cluster, 1, 3, |m| matches!(m, Message::PreCommit { .. }));
     cluster
 }
 
@@ -69,9 +61,7 @@ fn finish_election_with_abort(cluster: &mut Cluster) {
 #[should_panic(expected = "ac1_agreement")]
 fn th16_a_stale_report_breaks_agreement() {
     let mut cluster = cluster_with_pre_commit_after_report(Some(PlantedBug::ReportsBeforeElected));
-    deliver(&mut cluster, 3, 1, |m| {
-        matches!(m, Message::Attempted { .. })
-    });
+    deliver(&mut cluster, 3, 1, |m| matches!(m, Message::Attempted { .. }));
     assert_eq!(cluster.outcome(1, TRANSACTION), Some(Outcome::Commit));
     finish_election_with_abort(&mut cluster);
 }
@@ -107,23 +97,15 @@ fn cluster_with_older_attempt_reported(fault: Option<PlantedBug>) -> Cluster {
 #[should_panic(expected = "ac1_agreement")]
 fn th14_accepting_an_older_attempt_breaks_agreement() {
     let mut cluster = cluster_with_older_attempt_reported(Some(PlantedBug::IgnoresAttempts));
-    deliver(&mut cluster, 3, 1, |m| {
-        matches!(m, Message::PreCommit { .. })
-    });
-    deliver(&mut cluster, 1, 3, |m| {
-        matches!(m, Message::Attempted { .. })
-    });
+    deliver(&mut cluster, 3, 1, |m| matches!(m, Message::PreCommit { .. }));
+    deliver(&mut cluster, 1, 3, |m| matches!(m, Message::Attempted { .. }));
 }
 
 #[test]
 fn th14_the_newest_attempt_determines_the_outcome() {
     let mut cluster = cluster_with_older_attempt_reported(None);
-    deliver(&mut cluster, 3, 1, |m| {
-        matches!(m, Message::PreAbort { .. })
-    });
-    deliver(&mut cluster, 1, 3, |m| {
-        matches!(m, Message::Attempted { .. })
-    });
+    deliver(&mut cluster, 3, 1, |m| matches!(m, Message::PreAbort { .. }));
+    deliver(&mut cluster, 1, 3, |m| matches!(m, Message::Attempted { .. }));
     assert_eq!(cluster.outcome(3, TRANSACTION), Some(Outcome::Abort));
     cluster.settle();
     assert_eq!(cluster.outcome(1, TRANSACTION), Some(Outcome::Abort));

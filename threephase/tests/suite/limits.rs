@@ -13,10 +13,7 @@ use threephase::{Message, Options, ThreePhase, Timer};
 /// a transaction that exceeds its capacity, and is sent that outcome too.
 #[test]
 fn a_full_participant_does_not_grow() {
-    let options = Options {
-        parts_max: 4,
-        ..Options::default()
-    };
+    let options = Options { parts_max: 4, ..Options::default() };
     let mut cluster = Cluster::<ThreePhase>::new(3, &options);
     cluster.slow = vec![3];
     cluster.begin(1, &[2, 3]);
@@ -48,19 +45,13 @@ fn no_participant_works_while_another_is_unreachable() {
     assert_eq!(cluster.node(1).protocol.status().live, 0);
     cluster.begin(2, &[2, 3]);
     cluster.settle();
-    assert_eq!(
-        cluster.answer(2),
-        Some((Outcome::Commit, AbortReason::None))
-    );
+    assert_eq!(cluster.answer(2), Some((Outcome::Commit, AbortReason::None)));
 }
 
 /// Node 2 cannot reach node 3, and node 1 can: a transaction of node 1 does not change that.
 #[test]
 fn a_node_stays_unreachable_although_another_coordinator_reaches_it() {
-    let options = Options {
-        coordinator: None,
-        ..Options::default()
-    };
+    let options = Options { coordinator: None, ..Options::default() };
     let mut cluster = Cluster::<ThreePhase>::new(3, &options);
     cluster.input(2, Input::Unreachable(NodeId(3)));
     cluster.begin(1, &[2, 3]);
@@ -69,11 +60,7 @@ fn a_node_stays_unreachable_although_another_coordinator_reaches_it() {
     let (token, work) = (Token(1), Bytes::from_static(b"work"));
     let work = [1, 3].map(|node| (NodeId(node), work.clone())).to_vec();
     cluster.ask(2, Request::Begin { token, work });
-    assert!(
-        matches!(cluster.network[..], [(2, 3, Message::Greet {})]),
-        "{:?}",
-        cluster.network
-    );
+    assert!(matches!(cluster.network[..], [(2, 3, Message::Greet {})]), "{:?}", cluster.network);
 }
 
 /// A coordinator that is not a participant learns the outcome from a participant that has timed
@@ -102,13 +89,7 @@ fn the_work_of_a_finished_transaction_is_dropped() {
             let work = Bytes::from(vec![7; 64]);
             let token = Token(1);
             let work_by_participant = [2, 3].map(|node| (NodeId(node), work.clone())).to_vec();
-            cluster.ask(
-                1,
-                Request::Begin {
-                    token,
-                    work: work_by_participant,
-                },
-            );
+            cluster.ask(1, Request::Begin { token, work: work_by_participant });
             cluster.settle();
             assert_eq!(cluster.outcome(2, first(1)), Some(outcome));
             if should_restart {
@@ -128,23 +109,15 @@ fn the_work_of_a_finished_transaction_is_dropped() {
 
 #[test]
 fn the_vote_timeout_and_the_delay_bound_may_have_their_maximum_values() {
-    let huge_timeout_options = Options {
-        votes: Duration::MAX,
-        ..Options::default()
-    };
-    let huge_timeout_and_bound_options = Options {
-        bound: Duration::MAX,
-        ..huge_timeout_options.clone()
-    };
+    let huge_timeout_options = Options { votes: Duration::MAX, ..Options::default() };
+    let huge_timeout_and_bound_options =
+        Options { bound: Duration::MAX, ..huge_timeout_options.clone() };
     for options in [huge_timeout_options, huge_timeout_and_bound_options] {
         assert!(ThreePhase::timeouts(&options).is_some());
         assert!(ThreePhase::harmful_after(&options) > Duration::from_secs(1));
         let mut cluster = Cluster::<ThreePhase>::new(3, &options);
         cluster.begin(1, &[1, 2, 3]);
         cluster.settle();
-        assert_eq!(
-            cluster.answer(1),
-            Some((Outcome::Commit, AbortReason::None))
-        );
+        assert_eq!(cluster.answer(1), Some((Outcome::Commit, AbortReason::None)));
     }
 }

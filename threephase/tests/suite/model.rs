@@ -9,12 +9,7 @@ use threephase::{Mode, Options, ThreePhase};
 
 /// Decides with the first quorum, so that no timer is spent on waiting for more.
 fn options(mode: Mode) -> Options {
-    Options {
-        mode,
-        eager: true,
-        remembered_max: 0,
-        ..Options::default()
-    }
+    Options { mode, eager: true, remembered_max: 0, ..Options::default() }
 }
 
 /// Nodes 1 to `node_count` take part; node 1 coordinates.
@@ -42,11 +37,7 @@ const NO_CRASHES: Bounds = Bounds {
 /// election at any time.
 #[test]
 fn a_quorum_of_three_has_one_outcome_through_an_election() {
-    let bounds = Bounds {
-        messages: 4,
-        transitions: 5_000_000,
-        ..NO_CRASHES
-    };
+    let bounds = Bounds { messages: 4, transitions: 5_000_000, ..NO_CRASHES };
     let report = explore(&options(Mode::Quorum), 3, bounds);
     report.assert_complete("quorum of three", 10_000, &[]);
 }
@@ -54,10 +45,7 @@ fn a_quorum_of_three_has_one_outcome_through_an_election() {
 /// Two sites, and one of them crashes.
 #[test]
 fn a_quorum_of_two_has_one_outcome_through_a_crash() {
-    let bounds = Bounds {
-        crashes: 1,
-        ..NO_CRASHES
-    };
+    let bounds = Bounds { crashes: 1, ..NO_CRASHES };
     let report = explore(&options(Mode::Quorum), 2, bounds);
     report.assert_complete("quorum of two", 1_000, &[]);
 }
@@ -65,10 +53,7 @@ fn a_quorum_of_two_has_one_outcome_through_a_crash() {
 /// Inside the assumptions of classic mode: no node times out while the others live.
 #[test]
 fn classic_mode_has_one_outcome_while_no_node_is_silent() {
-    let bounds = Bounds {
-        alarms: 0,
-        ..NO_CRASHES
-    };
+    let bounds = Bounds { alarms: 0, ..NO_CRASHES };
     let report = explore(&options(Mode::Classic), 3, bounds);
     report.assert_complete("classic", 100, &["aborted"]);
 }
@@ -78,19 +63,10 @@ fn classic_mode_has_one_outcome_while_no_node_is_silent() {
 #[test]
 fn classic_mode_has_one_outcome_through_a_crash_that_is_noticed_in_time() {
     for (node_count, timer_firings) in [(2, 3), (3, 3)] {
-        let bounds = Bounds {
-            crashes: 1,
-            alarms: timer_firings,
-            ..NO_CRASHES
-        };
-        let report = build_world(&options(Mode::Classic), node_count, bounds)
-            .synchronous()
-            .explore();
-        report.assert_complete(
-            &format!("classic, synchronous, {node_count} sites"),
-            1_000,
-            &[],
-        );
+        let bounds = Bounds { crashes: 1, alarms: timer_firings, ..NO_CRASHES };
+        let report =
+            build_world(&options(Mode::Classic), node_count, bounds).synchronous().explore();
+        report.assert_complete(&format!("classic, synchronous, {node_count} sites"), 1_000, &[]);
     }
 }
 
@@ -99,17 +75,11 @@ fn classic_mode_has_one_outcome_through_a_crash_that_is_noticed_in_time() {
 #[test]
 fn classic_mode_diverges_when_live_nodes_are_suspected() {
     // The coordinator times out on node 2; node 2 on the coordinator, twice.
-    let bounds = Bounds {
-        alarms: 3,
-        ..NO_CRASHES
-    };
+    let bounds = Bounds { alarms: 3, ..NO_CRASHES };
     let report = explore(&options(Mode::Classic), 2, bounds);
     eprintln!("classic, impatient: {report}");
     let counterexample = report.counterexample.as_ref().expect("it divides");
-    assert!(
-        format!("{counterexample:?}").contains("ac1_agreement"),
-        "{report}"
-    );
+    assert!(format!("{counterexample:?}").contains("ac1_agreement"), "{report}");
 }
 
 /// Each planted bug breaks one rule; each has to be found. Run by
@@ -121,10 +91,7 @@ mod planted {
 
     #[track_caller]
     fn assert_bug_found(fault: PlantedBug, mode: Mode, node_count: u16, bounds: Bounds) {
-        let options = Options {
-            fault: Some(fault),
-            ..options(mode)
-        };
+        let options = Options { fault: Some(fault), ..options(mode) };
         let report = explore(&options, node_count, bounds);
         eprintln!("{fault:?}: {report}");
         assert!(report.counterexample.is_some(), "{fault:?}: {report}");
@@ -148,15 +115,9 @@ mod planted {
     /// TH-09: of two sites, the one that restarts decides from its state before the crash.
     #[test]
     fn a_recovered_site_that_decides_alone_is_found() {
-        let options = Options {
-            fault: Some(PlantedBug::RecoveredDecides),
-            ..options(Mode::Classic)
-        };
-        let bounds = Bounds {
-            crashes: 2,
-            alarms: 4,
-            ..NO_CRASHES
-        };
+        let options =
+            Options { fault: Some(PlantedBug::RecoveredDecides), ..options(Mode::Classic) };
+        let bounds = Bounds { crashes: 2, alarms: 4, ..NO_CRASHES };
         let report = build_world(&options, 2, bounds).synchronous().explore();
         eprintln!("RecoveredDecides: {report}");
         assert!(report.counterexample.is_some(), "{report}");
@@ -165,11 +126,6 @@ mod planted {
     /// TH-16.
     #[test]
     fn a_report_before_the_election_is_stored_is_found() {
-        assert_bug_found(
-            PlantedBug::ReportsBeforeElected,
-            Mode::Quorum,
-            3,
-            NO_CRASHES,
-        );
+        assert_bug_found(PlantedBug::ReportsBeforeElected, Mode::Quorum, 3, NO_CRASHES);
     }
 }

@@ -13,13 +13,7 @@ use threephase::{Epoch, Message, Mode, Options, Record, Stage, ThreePhase, Timer
 type Cluster = manual_cluster::Cluster<ThreePhase>;
 
 fn cluster(node_count: u16, mode: Mode) -> Cluster {
-    Cluster::new(
-        node_count,
-        &Options {
-            mode,
-            ..Options::default()
-        },
-    )
+    Cluster::new(node_count, &Options { mode, ..Options::default() })
 }
 
 const MODES: [Mode; 2] = [Mode::Classic, Mode::Quorum];
@@ -54,11 +48,7 @@ fn run_until_pre_commit(cluster: &mut Cluster) {
 /// The number of messages from the start of a transaction until none is in flight.
 fn total_deliveries(node_count: u16, mode: Mode) -> usize {
     (0..)
-        .find(|count| {
-            cluster_after_deliveries(node_count, mode, *count)
-                .network
-                .is_empty()
-        })
+        .find(|count| cluster_after_deliveries(node_count, mode, *count).network.is_empty())
         .expect("it ends")
 }
 
@@ -75,10 +65,7 @@ fn campaign(cluster: &mut Cluster, node: u16, down_nodes: &[u16]) {
 }
 
 fn outcomes(cluster: &mut Cluster, nodes: &[u16]) -> BTreeSet<Option<Outcome>> {
-    nodes
-        .iter()
-        .map(|node| cluster.outcome(*node, TRANSACTION))
-        .collect()
+    nodes.iter().map(|node| cluster.outcome(*node, TRANSACTION)).collect()
 }
 
 fn has_record(cluster: &mut Cluster, node: u16, predicate: impl Fn(&Record) -> bool) -> bool {
@@ -98,10 +85,7 @@ fn a_resource_that_does_not_vote_causes_an_abort_in_time() {
         cluster.settle();
         let timeout_reason = AbortReason::Timeout { node: NodeId(3) };
         assert_eq!(cluster.answer(1), Some((Outcome::Abort, timeout_reason)));
-        assert_eq!(
-            outcomes(&mut cluster, &[1, 2, 3]),
-            [Some(Outcome::Abort)].into()
-        );
+        assert_eq!(outcomes(&mut cluster, &[1, 2, 3]), [Some(Outcome::Abort)].into());
     }
 }
 
@@ -121,10 +105,7 @@ fn no_site_commits_while_another_is_uncertain() {
                 (1..=node_count).any(|node| has_record(&mut cluster, node, is_commit));
             let all_pre_committed =
                 (1..=node_count).all(|node| has_record(&mut cluster, node, is_pre_commit));
-            assert!(
-                !any_committed || all_pre_committed,
-                "after {delivery_count} messages"
-            );
+            assert!(!any_committed || all_pre_committed, "after {delivery_count} messages");
         }
     }
 }
@@ -165,11 +146,7 @@ fn survivors_terminate_whenever_the_coordinator_dies() {
                 "{mode:?} after {delivery_count}: {distinct_outcomes:?}"
             );
         }
-        assert_eq!(
-            final_outcomes,
-            [Outcome::Commit, Outcome::Abort].into(),
-            "{mode:?}"
-        );
+        assert_eq!(final_outcomes, [Outcome::Commit, Outcome::Abort].into(), "{mode:?}");
     }
 }
 
@@ -204,10 +181,7 @@ fn a_recovered_participant_inquires_whether_or_not_pre_committed() {
         cluster.settle_without(&[3]);
         cluster.expire(1, Timer::Coordinator(TRANSACTION));
         cluster.settle_without(&[3]);
-        assert_eq!(
-            cluster.answer(1),
-            Some((Outcome::Commit, AbortReason::None))
-        );
+        assert_eq!(cluster.answer(1), Some((Outcome::Commit, AbortReason::None)));
         cluster.crash(3);
         assert_eq!(cluster.outcome(3, TRANSACTION), None, "nobody has told it");
         cluster.settle();
@@ -230,18 +204,11 @@ fn after_a_total_failure_no_site_decides_before_all_are_back() {
         campaign(&mut cluster, node, &[1, 4]);
         assert_eq!(cluster.outcome(node, TRANSACTION), None);
         let events = &cluster.node(node).events;
-        assert!(
-            events
-                .iter()
-                .any(|event| matches!(event, Event::Blocked { .. }))
-        );
+        assert!(events.iter().any(|event| matches!(event, Event::Blocked { .. })));
     }
     cluster.crash(4);
     campaign(&mut cluster, 2, &[1]);
-    assert_eq!(
-        outcomes(&mut cluster, &[2, 3, 4]),
-        [Some(Outcome::Commit)].into()
-    );
+    assert_eq!(outcomes(&mut cluster, &[2, 3, 4]), [Some(Outcome::Commit)].into());
 }
 
 /// A partition in the second phase: only node 2 is pre-committed, and it is cut off from 3 and 4.
@@ -269,10 +236,7 @@ fn a_partition_breaks_agreement_in_classic_mode() {
 #[test]
 fn a_partition_blocks_the_minority_of_quorum_mode() {
     let mut cluster = partitioned_cluster(Mode::Quorum);
-    assert_eq!(
-        outcomes(&mut cluster, &[3, 4]),
-        [Some(Outcome::Abort)].into()
-    );
+    assert_eq!(outcomes(&mut cluster, &[3, 4]), [Some(Outcome::Abort)].into());
     assert_eq!(cluster.outcome(2, TRANSACTION), None);
     let awaited_nodes = cluster.node(2).events.iter().find_map(|event| match event {
         Event::Blocked { waiting_for, .. } => Some(waiting_for.clone()),
@@ -294,32 +258,17 @@ fn a_node_that_has_reported_rejects_older_attempts() {
     let old_pre_commits: Vec<_> = cluster.network.drain(..).collect();
     cluster.expire(3, Timer::Participant(TRANSACTION));
     while cluster.deliver_to(4) {}
-    let epoch = Epoch {
-        round: 2,
-        node: NodeId(3),
-    };
-    let reports = cluster
-        .network
-        .iter()
-        .filter_map(|(from, _, message)| match message {
-            Message::Report { epoch, stage, .. } => Some((*from, *epoch, *stage)),
-            _ => None,
-        });
+    let epoch = Epoch { round: 2, node: NodeId(3) };
+    let reports = cluster.network.iter().filter_map(|(from, _, message)| match message {
+        Message::Report { epoch, stage, .. } => Some((*from, *epoch, *stage)),
+        _ => None,
+    });
     assert_eq!(reports.collect::<Vec<_>>(), [(4, epoch, Stage::Wait)]);
-    let election_record = Record::Elected {
-        transaction: TRANSACTION,
-        epoch,
-    };
+    let election_record = Record::Elected { transaction: TRANSACTION, epoch };
     assert!(has_record(&mut cluster, 4, |record| *record == election_record));
     cluster.network.retain(|(from, ..)| *from == 4);
     for (from, to, message) in old_pre_commits.into_iter().filter(|(_, to, _)| *to >= 3) {
-        cluster.input(
-            to,
-            Input::Receive {
-                from: NodeId(from),
-                message,
-            },
-        );
+        cluster.input(to, Input::Receive { from: NodeId(from), message });
     }
     let rejections = cluster.network.iter().filter(|(_, to, message)| {
         *to == 1 && matches!(message, Message::Refuse { elected, .. } if *elected == epoch)
@@ -327,14 +276,8 @@ fn a_node_that_has_reported_rejects_older_attempts() {
     assert_eq!(rejections.count(), 2);
     cluster.settle_without(&[2]);
     campaign(&mut cluster, 3, &[2]);
-    assert_eq!(
-        outcomes(&mut cluster, &[3, 4]),
-        [Some(Outcome::Abort)].into()
-    );
-    assert_eq!(
-        cluster.answer(1),
-        Some((Outcome::Abort, AbortReason::Recovery))
-    );
+    assert_eq!(outcomes(&mut cluster, &[3, 4]), [Some(Outcome::Abort)].into());
+    assert_eq!(cluster.answer(1), Some((Outcome::Abort, AbortReason::Recovery)));
 }
 
 /// The increased resilience of E3PC \[KeidarDolev98\]: however many elections were interrupted, and
@@ -368,15 +311,8 @@ fn a_connected_quorum_decides_after_any_cascade_of_failures() {
             campaign(&mut cluster, candidate, &isolated_nodes);
         }
         let final_outcomes = outcomes(&mut cluster, &[2, 3, 5]);
-        assert_eq!(
-            final_outcomes.len(),
-            1,
-            "{schedule_bits:b}: {final_outcomes:?}"
-        );
-        assert!(
-            !final_outcomes.contains(&None),
-            "{schedule_bits:b}: blocked"
-        );
+        assert_eq!(final_outcomes.len(), 1, "{schedule_bits:b}: {final_outcomes:?}");
+        assert!(!final_outcomes.contains(&None), "{schedule_bits:b}: blocked");
         seen_outcomes.extend(final_outcomes);
     }
     let both_outcomes = [Some(Outcome::Commit), Some(Outcome::Abort)];
@@ -406,10 +342,7 @@ fn the_newest_attempt_in_a_quorum_counts() {
     );
     campaign(&mut cluster, 2, &[1, 4]);
     campaign(&mut cluster, 2, &[1, 4]);
-    assert_eq!(
-        outcomes(&mut cluster, &[2, 3]),
-        [Some(Outcome::Abort)].into()
-    );
+    assert_eq!(outcomes(&mut cluster, &[2, 3]), [Some(Outcome::Abort)].into());
 }
 
 /// After a crash, a transaction that the resource holds prepared without a vote is aborted. One
@@ -430,10 +363,7 @@ fn an_orphan_of_the_resource_is_aborted_and_a_commit_is_not() {
         cluster.refusing = vec![1];
         cluster.begin(2, &[1, 2]);
         cluster.settle();
-        let second_transaction = Transaction {
-            sequence: 2,
-            ..TRANSACTION
-        };
+        let second_transaction = Transaction { sequence: 2, ..TRANSACTION };
         cluster.node(2).events.clear();
         let transactions = vec![second_transaction];
         cluster.ask(2, Request::FoundPrepared { transactions });
@@ -456,16 +386,10 @@ fn a_commit_that_is_prepared_again_is_committed_again() {
         let state = Bytes::from_static(b"both");
         cluster.ask(2, Request::Checkpoint { state });
         cluster.node(2).events.clear();
-        let second_transaction = Transaction {
-            sequence: 2,
-            ..TRANSACTION
-        };
+        let second_transaction = Transaction { sequence: 2, ..TRANSACTION };
         let transactions = vec![second_transaction];
         cluster.ask(2, Request::FoundPrepared { transactions });
-        assert_eq!(
-            cluster.outcome(2, second_transaction),
-            Some(Outcome::Commit)
-        );
+        assert_eq!(cluster.outcome(2, second_transaction), Some(Outcome::Commit));
     }
 }
 
@@ -485,13 +409,7 @@ fn done_may_be_sent_twice() {
 /// Sample messages and a record round-trip through their encoding.
 #[test]
 fn three_phase_messages_and_records_round_trip() {
-    let (transaction, epoch) = (
-        TRANSACTION,
-        Epoch {
-            round: 9,
-            node: NodeId(2),
-        },
-    );
+    let (transaction, epoch) = (TRANSACTION, Epoch { round: 9, node: NodeId(2) });
     let participants = vec![(NodeId(2), Boot(7))];
     for message in [
         Message::CanCommit {
@@ -508,23 +426,15 @@ fn three_phase_messages_and_records_round_trip() {
             attempt: Epoch::default(),
             recovered: true,
         },
-        Message::Settle {
-            transaction,
-            outcome: Outcome::Abort,
-            boot: Boot(3),
-        },
+        Message::Settle { transaction, outcome: Outcome::Abort, boot: Boot(3) },
         Message::Greet {},
     ] {
         let mut bytes = Vec::new();
         message.encode(&mut bytes);
         assert_eq!(Message::decode(bytes.into()), Ok(message));
     }
-    let record = Record::Voted {
-        transaction,
-        participants,
-        redo: "r".into(),
-        oldest_live: transaction,
-    };
+    let record =
+        Record::Voted { transaction, participants, redo: "r".into(), oldest_live: transaction };
     let mut bytes = Vec::new();
     record.encode(&mut bytes);
     assert_eq!(Record::decode(bytes.into()), Ok(record));

@@ -36,12 +36,7 @@ fn an_abort_of_an_unlogged_transaction_is_not_acknowledged_before_the_resource_r
     cluster.begin(1, &[2, 3]);
     cluster.settle();
     cluster.crash(2);
-    cluster.ask(
-        1,
-        Request::Abort {
-            transaction: TRANSACTION,
-        },
-    );
+    cluster.ask(1, Request::Abort { transaction: TRANSACTION });
     cluster.settle();
     assert_acknowledged_after_resource_responds(&mut cluster);
 }
@@ -63,26 +58,18 @@ fn an_abort_that_all_have_applied_is_not_delivered_again() {
 /// A read-only participant holds no locks, however long it cannot reach a quorum.
 #[test]
 fn a_participant_that_has_only_read_is_not_counted_as_in_doubt() {
-    let options = Options {
-        mode: Mode::Quorum,
-        ..Options::default()
-    };
+    let options = Options { mode: Mode::Quorum, ..Options::default() };
     let mut cluster = Cluster::new(3, &options);
     cluster.silent = vec![2, 3];
     cluster.begin(1, &[2, 3]);
     cluster.settle();
-    for (node, vote, in_doubt_count) in [
-        (2, Vote::Yes { redo: "it".into() }, 1),
-        (3, Vote::ReadOnly, 0),
-    ] {
+    for (node, vote, in_doubt_count) in
+        [(2, Vote::Yes { redo: "it".into() }, 1), (3, Vote::ReadOnly, 0)]
+    {
         let transaction = TRANSACTION;
         cluster.ask(node, Request::Vote { transaction, vote });
         cluster.network.clear();
-        let unresolved = cluster
-            .node(node)
-            .protocol
-            .unresolved()
-            .expect("it may have some");
+        let unresolved = cluster.node(node).protocol.unresolved().expect("it may have some");
         assert_eq!(unresolved.in_doubt, in_doubt_count);
         assert_eq!(unresolved.since.is_some(), in_doubt_count > 0);
         assert_eq!(cluster.node(node).protocol.status().in_doubt.len(), 1);
@@ -121,34 +108,23 @@ fn a_restarted_coordinator_responds_when_the_participants_have_decided() {
     assert_eq!(cluster.answer(2), None);
     cluster.expire(2, Timer::Participant(TRANSACTION));
     cluster.settle();
-    assert_eq!(
-        cluster.answer(2),
-        Some((Outcome::Commit, AbortReason::None))
-    );
+    assert_eq!(cluster.answer(2), Some((Outcome::Commit, AbortReason::None)));
 }
 
 /// Two participants need each other, and one was cut off or down. Each election that fails doubles the time until the next one.
 #[test]
 fn the_election_backoff_resets_when_a_peer_returns() {
-    let options = Options {
-        mode: Mode::Quorum,
-        ..Options::default()
-    };
+    let options = Options { mode: Mode::Quorum, ..Options::default() };
     let next_can_commit = Message::CanCommit {
-        transaction: Transaction {
-            sequence: 2,
-            ..TRANSACTION
-        },
+        transaction: Transaction { sequence: 2, ..TRANSACTION },
         work: "next".into(),
         participants: vec![(NodeId(2), Boot(1)), (NodeId(3), Boot(2))],
         oldest_live: TRANSACTION,
     };
     let restart_hello = Message::Hello { boot: Boot(2) };
-    for (unreachable_node, from, message) in [
-        (Some(3), 3, Message::Greet {}),
-        (Some(3), 1, next_can_commit),
-        (None, 1, restart_hello),
-    ] {
+    for (unreachable_node, from, message) in
+        [(Some(3), 3, Message::Greet {}), (Some(3), 1, next_can_commit), (None, 1, restart_hello)]
+    {
         let mut cluster = Cluster::new(3, &options);
         cluster.begin(1, &[2, 3]);
         cluster.deliver_to(2);
@@ -170,10 +146,7 @@ fn the_election_backoff_resets_when_a_peer_returns() {
         let timer = timers.find(|(timer, _)| *timer == Timer::Participant(TRANSACTION));
         let timeout_range = timer.and_then(|(_, timeout)| timeout).expect("it is set");
         let backed_off_timeout = (options.votes + options.bound * 4) * 2;
-        assert!(
-            *timeout_range.end() < backed_off_timeout,
-            "{timeout_range:?}"
-        );
+        assert!(*timeout_range.end() < backed_off_timeout, "{timeout_range:?}");
     }
 }
 

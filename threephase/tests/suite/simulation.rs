@@ -8,12 +8,7 @@ use consensus_core::{
 use threephase::{Mode, Options, ThreePhase};
 
 fn run_seed(seed: u64, mode: Mode, settings: &Settings) -> Outcome {
-    run_with::<ThreePhase>(
-        seed,
-        settings,
-        &|options: &mut Options| force_mode(options, mode),
-        None,
-    )
+    run_with::<ThreePhase>(seed, settings, &|options: &mut Options| force_mode(options, mode), None)
 }
 
 /// Overrides the randomly drawn mode, and sets a bound that suits `mode`.
@@ -28,9 +23,8 @@ fn force_mode(options: &mut Options, mode: Mode) {
 }
 
 fn assert_invariants(mode: Mode, seeds: std::ops::Range<u64>, fault_kind_count: usize) {
-    let totals = hold::<ThreePhase>(seeds, &Settings::default(), &|options| {
-        force_mode(options, mode)
-    });
+    let totals =
+        hold::<ThreePhase>(seeds, &Settings::default(), &|options| force_mode(options, mode));
     totals.assert_busy(fault_kind_count, 5_000);
 }
 
@@ -54,18 +48,12 @@ fn quorum_mode_holds_under_partitions_and_any_delay() {
 /// TH-04: the partition that breaks three-phase commit is found, and reported as expected.
 #[test]
 fn classic_mode_diverges_under_partitions_as_expected() {
-    let settings = Settings {
-        faults: vec![FaultKind::Cut, FaultKind::Isolate],
-        ..Settings::default()
-    };
+    let settings =
+        Settings { faults: vec![FaultKind::Cut, FaultKind::Isolate], ..Settings::default() };
     let mut diverged_seed_count = 0;
     for seed in 0..100 {
         let outcome = run_seed(seed, Mode::Classic, &settings);
-        assert!(
-            outcome.violation.is_none(),
-            "{seed}: {:?}",
-            outcome.violation
-        );
+        assert!(outcome.violation.is_none(), "{seed}: {:?}", outcome.violation);
         diverged_seed_count += u64::from(outcome.expected.is_some());
     }
     println!("{diverged_seed_count} of 100 seeds diverge");
@@ -96,17 +84,11 @@ fn quorum_mode_terminates_although_its_bound_is_too_short() {
 
 #[test]
 fn quorum_mode_does_not_diverge_under_the_same_partitions() {
-    let settings = Settings {
-        faults: vec![FaultKind::Cut, FaultKind::Isolate],
-        ..Settings::default()
-    };
+    let settings =
+        Settings { faults: vec![FaultKind::Cut, FaultKind::Isolate], ..Settings::default() };
     for seed in 0..100 {
         let outcome = run_seed(seed, Mode::Quorum, &settings);
-        assert!(
-            outcome.violation.is_none(),
-            "{seed}: {:?}",
-            outcome.violation
-        );
+        assert!(outcome.violation.is_none(), "{seed}: {:?}", outcome.violation);
         assert!(outcome.expected.is_none());
     }
 }

@@ -17,11 +17,7 @@ const NO_FUNDS: &str = "the account has too little money";
 
 /// The reason for rejecting a payment whose name is in the table with the amount `paid_amount`.
 fn rejection_reason(paid_amount: i64, amount: i64) -> &'static str {
-    if paid_amount == amount {
-        PAID_BEFORE
-    } else {
-        ANOTHER_AMOUNT
-    }
+    if paid_amount == amount { PAID_BEFORE } else { ANOTHER_AMOUNT }
 }
 
 /// The work of a participant: a payment's name, and the amount to add to the account.
@@ -82,10 +78,7 @@ fn report_problems(list_problems: impl Fn() -> Vec<String> + Send + 'static) {
         let mut logged_problems = Vec::new();
         loop {
             let problems = list_problems();
-            for line in problems
-                .iter()
-                .filter(|line| !logged_problems.contains(*line))
-            {
+            for line in problems.iter().filter(|line| !logged_problems.contains(*line)) {
                 tracing::warn!("{line}");
             }
             logged_problems = problems;
@@ -200,11 +193,7 @@ mod with_mysql {
         let mut connection = Conn::new(database.clone()).await?;
         let table_query = "SELECT 1 FROM information_schema.tables \
                     WHERE table_schema = DATABASE() AND table_name = 'payment'";
-        if connection
-            .query_first::<u8, _>(table_query)
-            .await?
-            .is_none()
-        {
+        if connection.query_first::<u8, _>(table_query).await?.is_none() {
             for statement in [
                 "CREATE TABLE IF NOT EXISTS account \
                  (id integer PRIMARY KEY, balance bigint NOT NULL CHECK (balance >= 0)) \

@@ -179,12 +179,7 @@ async fn run_participant(cluster: &Cluster, node: NodeId, database: &str) -> Any
     let cluster_id = cluster.dir.identity(Role::Node(node))?.name().cluster;
     if database.starts_with("mysql:") {
         #[cfg(feature = "mysql")]
-        return serve(
-            cluster,
-            node,
-            banks::mysql(database, cluster_id, node).await?,
-        )
-        .await;
+        return serve(cluster, node, banks::mysql(database, cluster_id, node).await?).await;
         #[cfg(not(feature = "mysql"))]
         return Err("this program was built without the feature `mysql` of twophase".into());
     }

@@ -34,9 +34,7 @@ impl KillPlan {
         if !STEP_NAMES.split(' ').any(|name| name == step) {
             return Err(format!("unknown step `{step}`: use one of {STEP_NAMES}"));
         }
-        let pid = pid
-            .parse()
-            .map_err(|_| format!("`{pid}` is not a process ID"))?;
+        let pid = pid.parse().map_err(|_| format!("`{pid}` is not a process ID"))?;
         Ok(Self {
             kill_at: Some((step.to_owned(), pid)),
             marker_file: env::var_os("KILL_ONCE").map(PathBuf::from),
@@ -61,9 +59,7 @@ fn kill(pid: u32) -> io::Result<()> {
         0 => std::process::id(),
         other => other,
     };
-    Command::new("kill")
-        .args(["-9", &pid.to_string()])
-        .status()?;
+    Command::new("kill").args(["-9", &pid.to_string()]).status()?;
     Ok(())
 }
 
@@ -103,10 +99,7 @@ impl<R: Resource> Resource for KillAtStep<R> {
         self.inner.take(requests);
         for request in &requests[count_before..] {
             match request {
-                Request::Vote {
-                    vote: Vote::Yes { .. },
-                    ..
-                } => self.kill_plan.on_step("prepared"),
+                Request::Vote { vote: Vote::Yes { .. }, .. } => self.kill_plan.on_step("prepared"),
                 Request::Done { .. } => self.kill_plan.on_step("carried-out"),
                 _ => {}
             }

@@ -37,9 +37,7 @@ fn rejection_reason(
         false => coordinator.newest_transaction.sequence,
     };
     if !config.coordinates() {
-        Some(Reason::NotCoordinator {
-            hint: options.coordinator,
-        })
+        Some(Reason::NotCoordinator { hint: options.coordinator })
     } else if work.is_empty()
         || distinct_nodes.len() < work.len()
         || !distinct_nodes.iter().all(is_member)
@@ -62,10 +60,8 @@ impl TwoPhase {
         effects: &mut Effects<Self>,
     ) {
         if let Some(reason) = rejection_reason(&self.config, &self.coordinator, &work) {
-            return effects.emit_early(
-                Event::Rejected { token, reason },
-                Early::Authority(Lsn::ZERO),
-            );
+            return effects
+                .emit_early(Event::Rejected { token, reason }, Early::Authority(Lsn::ZERO));
         }
         let transaction = self.coordinator.next_transaction();
         self.coordinator.newest_transaction = transaction;
@@ -75,9 +71,7 @@ impl TwoPhase {
         effects.emit_early(Event::Started { token, transaction }, early_send_reason);
         let live_transaction = LiveTransaction {
             presumption: self.config.options().presumption,
-            phase: Phase::Greeting {
-                work: work.into_iter().collect(),
-            },
+            phase: Phase::Greeting { work: work.into_iter().collect() },
             token: Some(token),
             inquiries: Vec::new(),
             retransmission_rounds: 0,
@@ -107,10 +101,7 @@ impl TwoPhase {
         };
         let large_work_sizes = || live_transaction.phase.large_work_sizes(self.config.node());
         match large_work_sizes().all(|(node, _)| self.known_boots.contains_key(&node)) {
-            true => large_work_sizes()
-                .map(|(_, work_bytes)| work_bytes)
-                .max()
-                .unwrap_or(0),
+            true => large_work_sizes().map(|(_, work_bytes)| work_bytes).max().unwrap_or(0),
             false => 0,
         }
     }
@@ -119,10 +110,7 @@ impl TwoPhase {
     fn transactions_awaiting_large_work(&self, node: NodeId) -> BTreeSet<Transaction> {
         let own_id = self.config.node();
         let awaits_node = |live_transaction: &LiveTransaction| {
-            live_transaction
-                .phase
-                .large_work_sizes(own_id)
-                .any(|(to, _)| to == node)
+            live_transaction.phase.large_work_sizes(own_id).any(|(to, _)| to == node)
         };
         let live_transactions = self.coordinator.live.iter();
         live_transactions
@@ -158,20 +146,16 @@ impl TwoPhase {
         };
         let large_work_sizes = live_transaction.phase.large_work_sizes(self.config.node());
         let recipients = large_work_sizes.map(|(node, _)| node);
-        let disconnected_nodes: Vec<_> = recipients
-            .filter(|node| !self.known_boots.contains_key(node))
-            .collect();
+        let disconnected_nodes: Vec<_> =
+            recipients.filter(|node| !self.known_boots.contains_key(node)).collect();
         let Some(node) = disconnected_nodes.first().copied() else {
             return false;
         };
         live_transaction.retransmission_rounds =
             live_transaction.retransmission_rounds.saturating_add(1);
         let is_one_phase = matches!(live_transaction.phase, Phase::Delegated { .. });
-        let backoff_exponent = if is_one_phase {
-            live_transaction.retransmission_rounds
-        } else {
-            0
-        };
+        let backoff_exponent =
+            if is_one_phase { live_transaction.retransmission_rounds } else { 0 };
         if live_transaction.retransmission_rounds >= vote_rounds && !is_one_phase {
             let reason = AbortReason::Timeout { node };
             self.decide(transaction, Outcome::Abort, reason, effects);
@@ -180,10 +164,7 @@ impl TwoPhase {
         for node in disconnected_nodes {
             effects.send_early(node, Message::Greet {}, Early::Authority(Lsn::ZERO));
         }
-        effects.set_timer(
-            Timer::Votes(transaction),
-            backoff(resend_timeout, backoff_exponent),
-        );
+        effects.set_timer(Timer::Votes(transaction), backoff(resend_timeout, backoff_exponent));
         true
     }
 
@@ -202,15 +183,12 @@ impl TwoPhase {
             }
             return;
         }
-        let participants: Vec<_> = work
-            .keys()
-            .map(|node| (*node, boot_of(node).unwrap_or_default()))
-            .collect();
+        let participants: Vec<_> =
+            work.keys().map(|node| (*node, boot_of(node).unwrap_or_default())).collect();
         let work = core::mem::take(work);
         let own_id = self.config.node();
-        let has_large_work = work
-            .iter()
-            .any(|(node, work)| *node != own_id && work.len() > LARGE_WORK_BYTES);
+        let has_large_work =
+            work.iter().any(|(node, work)| *node != own_id && work.len() > LARGE_WORK_BYTES);
         if has_large_work {
             // The timer and the round count so far belong to the handshake, which has a shorter
             // timeout.
@@ -239,11 +217,9 @@ impl TwoPhase {
                 Phase::Collecting { missing, .. } => missing.keys().copied().collect(),
                 _ => vec![],
             };
-            live_transaction.oldest_record =
-                OldestRecord::new(effects.persist(Record::Collecting {
-                    transaction,
-                    participants: participant_ids,
-                }));
+            live_transaction.oldest_record = OldestRecord::new(
+                effects.persist(Record::Collecting { transaction, participants: participant_ids }),
+            );
         }
         if has_large_work {
             self.arm_vote_timer(transaction, effects);
@@ -263,12 +239,7 @@ impl TwoPhase {
             return;
         };
         let (own_id, presumption) = (self.config.node(), live_transaction.presumption);
-        let Phase::Collecting {
-            participants,
-            missing,
-            ..
-        } = &live_transaction.phase
-        else {
+        let Phase::Collecting { participants, missing, .. } = &live_transaction.phase else {
             return;
         };
         let is_recipient =
@@ -314,9 +285,7 @@ impl TwoPhase {
         // Count only rounds in which a participant was silent. The participants decide how long
         // their work may take.
         let (silent_node, all_working) = match &mut live_transaction.phase {
-            Phase::Collecting {
-                missing, working, ..
-            } => {
+            Phase::Collecting { missing, working, .. } => {
                 let working = core::mem::take(working);
                 let silent_node = missing.keys().find(|node| !working.contains(node));
                 (silent_node.copied(), silent_node.is_none())
@@ -325,30 +294,20 @@ impl TwoPhase {
         };
         live_transaction.retransmission_rounds = match all_working {
             true => 0,
-            false => live_transaction
-                .retransmission_rounds
-                .saturating_add(elapsed_rounds),
+            false => live_transaction.retransmission_rounds.saturating_add(elapsed_rounds),
         };
         let has_timed_out = live_transaction.retransmission_rounds >= max_rounds;
         match &mut live_transaction.phase {
             Phase::Greeting { work } if has_timed_out => {
                 let is_boot_unknown = |node: &&NodeId| !self.known_boots.contains_key(node);
-                let node = work
-                    .keys()
-                    .find(is_boot_unknown)
-                    .copied()
-                    .unwrap_or_default();
+                let node = work.keys().find(is_boot_unknown).copied().unwrap_or_default();
                 self.abort_before_prepare(transaction, AbortReason::Timeout { node }, effects);
             }
             Phase::Greeting { .. } => {
                 self.start_prepare(transaction, effects);
                 self.arm_vote_timer(transaction, effects);
             }
-            Phase::Collecting {
-                missing,
-                yes_voters,
-                ..
-            } if has_timed_out => {
+            Phase::Collecting { missing, yes_voters, .. } if has_timed_out => {
                 let node = silent_node.unwrap_or_default();
                 if planted!(self.config, SilenceIsConsent) {
                     yes_voters.extend(core::mem::take(missing).keys().copied());
@@ -406,12 +365,7 @@ impl TwoPhase {
             return;
         };
         match &mut live_transaction.phase {
-            Phase::Collecting {
-                participants,
-                missing,
-                yes_voters,
-                working,
-            } => {
+            Phase::Collecting { participants, missing, yes_voters, working } => {
                 // Ignore the vote of an older incarnation once a newer one has been asked. If that
                 // vote is durable, the newer incarnation repeats it.
                 let is_from_older_incarnation = |(node, addressed_boot): &(NodeId, Boot)| {
@@ -451,9 +405,8 @@ impl TwoPhase {
     /// working.
     pub(crate) fn on_working(&mut self, from: NodeId, transaction: Transaction) {
         let live_transaction = self.coordinator.live.get_mut(&transaction);
-        if let Some(Phase::Collecting {
-            missing, working, ..
-        }) = live_transaction.map(|live_transaction| &mut live_transaction.phase)
+        if let Some(Phase::Collecting { missing, working, .. }) =
+            live_transaction.map(|live_transaction| &mut live_transaction.phase)
             && missing.contains_key(&from)
         {
             working.insert(from);
@@ -506,15 +459,10 @@ impl TwoPhase {
         for (transaction, live_transaction) in self.coordinator.live.iter_mut() {
             // One-phase commits are excluded: the older incarnation's response may still be in
             // flight, and would be mistaken for that of the new one.
-            if let Phase::Collecting {
-                participants,
-                missing,
-                ..
-            } = &mut live_transaction.phase
+            if let Phase::Collecting { participants, missing, .. } = &mut live_transaction.phase
                 && missing.contains_key(&node)
-                && let Some((_, addressed_boot)) = participants
-                    .iter_mut()
-                    .find(|(participant, _)| *participant == node)
+                && let Some((_, addressed_boot)) =
+                    participants.iter_mut().find(|(participant, _)| *participant == node)
                 && (*addressed_boot < boot || lost_transactions.contains(transaction))
             {
                 let sole_recipient = (*addressed_boot >= boot).then_some(node);

@@ -80,45 +80,27 @@ impl TwoPhase {
         if coordinator != self.config.node() && self.config.members().contains(coordinator) {
             // Only the transaction's coordinator knows. A transaction that is unknown here may be
             // in flight, or committed on other nodes.
-            let reason = Reason::NotCoordinator {
-                hint: Some(coordinator),
-            };
+            let reason = Reason::NotCoordinator { hint: Some(coordinator) };
             return effects.emit(Event::Rejected { token, reason });
         }
         let known_outcome = match self.coordinator.live.get_mut(&transaction) {
-            Some(LiveTransaction {
-                phase: Phase::Decided {
-                    outcome, reason, ..
-                },
-                ..
-            }) => Some((*outcome, reason.clone())),
+            Some(LiveTransaction { phase: Phase::Decided { outcome, reason, .. }, .. }) => {
+                Some((*outcome, reason.clone()))
+            }
             Some(live_transaction) if live_transaction.inquiries.len() >= INQUIRIES_MAX => {
                 let reason = Reason::Busy;
                 return effects.emit(Event::Rejected { token, reason });
             }
             Some(live_transaction) => return live_transaction.inquiries.push(token),
-            None => self
-                .coordinator
-                .retained_outcomes
-                .get(&transaction)
-                .cloned(),
+            None => self.coordinator.retained_outcomes.get(&transaction).cloned(),
         };
         let presumes_for_clients = planted!(self.config, PresumesForClients);
-        let presumed_outcome = (
-            self.config.options().presumption.presumed(),
-            AbortReason::Recovery,
-        );
-        effects.emit(
-            match known_outcome.or(presumes_for_clients.then_some(presumed_outcome)) {
-                Some((outcome, reason)) => Event::Ended {
-                    token,
-                    transaction,
-                    outcome,
-                    reason,
-                },
-                // The presumption is valid only for in-doubt participants, never for clients.
-                None => Event::Forgotten { token, transaction },
-            },
-        );
+        let presumed_outcome =
+            (self.config.options().presumption.presumed(), AbortReason::Recovery);
+        effects.emit(match known_outcome.or(presumes_for_clients.then_some(presumed_outcome)) {
+            Some((outcome, reason)) => Event::Ended { token, transaction, outcome, reason },
+            // The presumption is valid only for in-doubt participants, never for clients.
+            None => Event::Forgotten { token, transaction },
+        });
     }
 }

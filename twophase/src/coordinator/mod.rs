@@ -59,11 +59,7 @@ pub(crate) enum Phase {
     /// One-phase commit: the only participant decides.
     Delegated { to: NodeId, boot: Boot, work: Bytes },
     /// Decided, and logged if the presumption requires it.
-    Decided {
-        outcome: Outcome,
-        reason: AbortReason,
-        unacknowledged: NodeSet,
-    },
+    Decided { outcome: Outcome, reason: AbortReason, unacknowledged: NodeSet },
 }
 
 impl LiveTransaction {
@@ -72,11 +68,9 @@ impl LiveTransaction {
         match &self.phase {
             Phase::Greeting { .. } | Phase::Delegated { .. } => false,
             Phase::Collecting { .. } => true,
-            Phase::Decided {
-                outcome,
-                unacknowledged,
-                ..
-            } => self.presumption.acknowledges(*outcome) && !unacknowledged.is_empty(),
+            Phase::Decided { outcome, unacknowledged, .. } => {
+                self.presumption.acknowledges(*outcome) && !unacknowledged.is_empty()
+            }
         }
     }
 }
@@ -107,10 +101,7 @@ impl Coordinator {
     }
 
     fn next_transaction(&self) -> Transaction {
-        Transaction {
-            sequence: self.newest_transaction.sequence + 1,
-            ..self.newest_transaction
-        }
+        Transaction { sequence: self.newest_transaction.sequence + 1, ..self.newest_transaction }
     }
 
     /// The oldest live transaction, or the next ID if there is none.
@@ -147,8 +138,7 @@ impl Coordinator {
         reason: AbortReason,
         retained_max: usize,
     ) {
-        self.retained_outcomes
-            .insert(transaction, (outcome, reason));
+        self.retained_outcomes.insert(transaction, (outcome, reason));
         while self.retained_outcomes.len() > retained_max {
             self.retained_outcomes.pop_first();
         }
@@ -157,9 +147,5 @@ impl Coordinator {
 
 /// A lower bound for the IDs of all transactions that `coordinator` begins in incarnation `boot`.
 pub(crate) const fn transaction_lower_bound(coordinator: NodeId, boot: Boot) -> Transaction {
-    Transaction {
-        coordinator,
-        boot,
-        sequence: 0,
-    }
+    Transaction { coordinator, boot, sequence: 0 }
 }

@@ -16,12 +16,7 @@ impl TwoPhase {
             live_transaction.map(|live_transaction| &live_transaction.phase)
         {
             let (to, boot, work) = (*to, *boot, work.clone());
-            let message = Message::CommitOnePhase {
-                transaction,
-                work,
-                boot,
-                oldest_live,
-            };
+            let message = Message::CommitOnePhase { transaction, work, boot, oldest_live };
             if to == self.config.node() {
                 self.local_messages.push_back(message);
             } else {

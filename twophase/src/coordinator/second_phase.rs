@@ -33,12 +33,7 @@ impl TwoPhase {
         let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
-        let Phase::Collecting {
-            missing,
-            yes_voters,
-            ..
-        } = &mut live_transaction.phase
-        else {
+        let Phase::Collecting { missing, yes_voters, .. } = &mut live_transaction.phase else {
             return;
         };
         assert!(
@@ -52,11 +47,8 @@ impl TwoPhase {
             recipients.extend(missing.keys().copied());
         }
         let needs_acks = live_transaction.presumption.acknowledges(outcome);
-        live_transaction.phase = Phase::Decided {
-            outcome,
-            reason: reason.clone(),
-            unacknowledged: recipients.clone(),
-        };
+        live_transaction.phase =
+            Phase::Decided { outcome, reason: reason.clone(), unacknowledged: recipients.clone() };
         live_transaction.retransmission_rounds = 0;
         live_transaction.decided_or_begun_at = self.now;
         effects.cancel_timer(Timer::Votes(transaction));
@@ -68,10 +60,7 @@ impl TwoPhase {
             return self.forget_decided(transaction);
         }
         let resend_timeout = self.config.options().resend;
-        effects.set_timer(
-            Timer::Acknowledgements(transaction),
-            backoff(resend_timeout, 0),
-        );
+        effects.set_timer(Timer::Acknowledgements(transaction), backoff(resend_timeout, 0));
     }
 
     /// Logs the decision. The presumption determines whether a record is needed and whether it is
@@ -102,9 +91,9 @@ impl TwoPhase {
             // All participants were read-only, so none will inquire.
             (Presumption::Abort, Outcome::Commit) if recipients.is_empty() => {}
             // No need to force: recovery treats `Collecting` without a commit as an abort.
-            (Presumption::Commit, Outcome::Abort) => live_transaction
-                .oldest_record
-                .depend_on(effects.persist_lazily(record)),
+            (Presumption::Commit, Outcome::Abort) => {
+                live_transaction.oldest_record.depend_on(effects.persist_lazily(record))
+            }
             // All participants were read-only, so no data depends on the outcome. The record only
             // cancels `Collecting`.
             (Presumption::Commit, Outcome::Commit) if recipients.is_empty() => {
@@ -113,9 +102,9 @@ impl TwoPhase {
             // A commit takes effect when this record is durable. Even presumed commit must force
             // it, because recovery would otherwise find only `Collecting`, and abort [Mohan86].
             (Presumption::Abort | Presumption::Commit, Outcome::Commit)
-            | (Presumption::Nothing, _) => live_transaction
-                .oldest_record
-                .depend_on(effects.persist(record)),
+            | (Presumption::Nothing, _) => {
+                live_transaction.oldest_record.depend_on(effects.persist(record))
+            }
         }
     }
 
@@ -130,18 +119,10 @@ impl TwoPhase {
             return;
         };
         let skips_sync = planted!(self.config, WrongEarly);
-        for token in live_transaction
-            .token
-            .take()
-            .into_iter()
-            .chain(live_transaction.inquiries.drain(..))
+        for token in
+            live_transaction.token.take().into_iter().chain(live_transaction.inquiries.drain(..))
         {
-            let event = Event::Ended {
-                token,
-                transaction,
-                outcome,
-                reason: reason.clone(),
-            };
+            let event = Event::Ended { token, transaction, outcome, reason: reason.clone() };
             if skips_sync {
                 effects.emit_early(event, Early::QuorumHolds);
             } else {
@@ -162,12 +143,7 @@ impl TwoPhase {
         let Some(live_transaction) = self.coordinator.live.get(&transaction) else {
             return;
         };
-        let Phase::Decided {
-            outcome,
-            unacknowledged,
-            ..
-        } = &live_transaction.phase
-        else {
+        let Phase::Decided { outcome, unacknowledged, .. } = &live_transaction.phase else {
             return;
         };
         let message = Message::Decision {
@@ -224,9 +200,8 @@ impl TwoPhase {
             live_transaction.retransmission_rounds > 0
                 && matches!(live_transaction.phase, Phase::Decided { .. })
         };
-        if let Some(transaction) = oldest
-            .filter(|(_, live_transaction)| awaits_acks(live_transaction))
-            .map(|(t, _)| *t)
+        if let Some(transaction) =
+            oldest.filter(|(_, live_transaction)| awaits_acks(live_transaction)).map(|(t, _)| *t)
         {
             self.send_decision(transaction, None, effects);
         }
@@ -238,10 +213,7 @@ impl TwoPhase {
         };
         live_transaction.retransmission_rounds =
             live_transaction.retransmission_rounds.saturating_add(1);
-        let timeout = backoff(
-            self.config.options().resend,
-            live_transaction.retransmission_rounds,
-        );
+        let timeout = backoff(self.config.options().resend, live_transaction.retransmission_rounds);
         effects.set_timer(Timer::Acknowledgements(transaction), timeout);
         self.send_decision(transaction, None, effects);
     }
@@ -250,9 +222,8 @@ impl TwoPhase {
     /// that may still inquire.
     pub(crate) fn forget_decided(&mut self, transaction: Transaction) {
         let live_transaction = self.coordinator.live.get(&transaction);
-        if let Some(Phase::Decided {
-            outcome, reason, ..
-        }) = live_transaction.map(|live_transaction| &live_transaction.phase)
+        if let Some(Phase::Decided { outcome, reason, .. }) =
+            live_transaction.map(|live_transaction| &live_transaction.phase)
         {
             let (outcome, reason) = (*outcome, reason.clone());
             self.forget(transaction, outcome, reason);
@@ -272,7 +243,6 @@ impl TwoPhase {
             );
         }
         let retained_outcomes_max = self.config.options().remembered_max;
-        self.coordinator
-            .retain_outcome(transaction, outcome, reason, retained_outcomes_max);
+        self.coordinator.retain_outcome(transaction, outcome, reason, retained_outcomes_max);
     }
 }

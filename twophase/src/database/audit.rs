@@ -45,10 +45,8 @@ impl CommitsSnapshot {
     pub(super) fn compare(&self, server_history: &str) -> AuditFindings {
         let mut findings = AuditFindings::default();
         for transaction in &self.commits {
-            let confirming_history = self
-                .on_other_servers
-                .get(transaction)
-                .unwrap_or(&self.history);
+            let confirming_history =
+                self.on_other_servers.get(transaction).unwrap_or(&self.history);
             if confirming_history.is_empty() || confirming_history == server_history {
                 continue;
             }
@@ -65,10 +63,7 @@ impl Commits {
     pub(super) fn snapshot(&self) -> CommitsSnapshot {
         let commits = self.iter().filter(|t| !self.lost.contains_key(t));
         // A commit that is about to be added is left to the next survey.
-        let on_other_servers = self
-            .on_other_servers
-            .iter()
-            .filter(|(t, _)| self.is_recent(**t));
+        let on_other_servers = self.on_other_servers.iter().filter(|(t, _)| self.is_recent(**t));
         CommitsSnapshot {
             history: self.history().into(),
             commits: commits.collect(),
@@ -105,8 +100,7 @@ impl Commits {
         }
         self.set_history(history);
         let previous_lost_count = self.lost.len();
-        self.lost
-            .retain(|transaction, _| !present_commits.contains(transaction));
+        self.lost.retain(|transaction, _| !present_commits.contains(transaction));
         self.needs_checkpoint |=
             self.lost.len() < previous_lost_count || !missing_commits.is_empty();
         let oldest_commit = snapshot.commits.first();
@@ -124,9 +118,8 @@ impl Commits {
             return;
         }
         let audited_commits: BTreeSet<_> = snapshot.commits.iter().collect();
-        let newer_commits = self
-            .iter()
-            .filter(|t| !audited_commits.contains(t) && !self.lost.contains_key(t));
+        let newer_commits =
+            self.iter().filter(|t| !audited_commits.contains(t) && !self.lost.contains_key(t));
         for transaction in newer_commits.collect::<Vec<_>>() {
             let confirming_history = self.on_other_servers.entry(transaction);
             confirming_history.or_insert_with(|| snapshot.history.clone());
@@ -141,11 +134,7 @@ mod tests {
     use std::vec;
 
     fn transaction(sequence: u64) -> Transaction {
-        Transaction {
-            coordinator: NodeId(1),
-            boot: Boot(1),
-            sequence,
-        }
+        Transaction { coordinator: NodeId(1), boot: Boot(1), sequence }
     }
 
     /// Without a marker table, only the server that confirmed a commit is known to have it.
@@ -165,40 +154,23 @@ mod tests {
             ("server 2 table", vec![transaction(2)], vec![transaction(1)]),
         ] {
             let findings = commits.snapshot().compare(history);
-            let expected_findings = AuditFindings {
-                without_row,
-                to_verify,
-            };
+            let expected_findings = AuditFindings { without_row, to_verify };
             assert_eq!(findings, expected_findings, "{history}");
         }
         let snapshot = commits.snapshot();
         let present_commits = BTreeSet::new();
-        commits.record_audit(
-            &snapshot,
-            "server 2 ".into(),
-            &[transaction(1)],
-            &present_commits,
-        );
-        assert_eq!(
-            commits.snapshot().compare("server 2 "),
-            AuditFindings::default()
-        );
-        assert_eq!(
-            commits.snapshot().compare("server 3 ").to_verify,
-            [transaction(2)]
-        );
+        commits.record_audit(&snapshot, "server 2 ".into(), &[transaction(1)], &present_commits);
+        assert_eq!(commits.snapshot().compare("server 2 "), AuditFindings::default());
+        assert_eq!(commits.snapshot().compare("server 3 ").to_verify, [transaction(2)]);
     }
 
     /// Otherwise a restart could go back to a server that was replaced.
     #[test]
     fn a_server_change_requests_a_checkpoint() {
         let mut commits = Commits::default();
-        for (history, needs_checkpoint) in [
-            ("1 1", false),
-            ("1 1", false),
-            ("1 2", true),
-            ("1 2", false),
-        ] {
+        for (history, needs_checkpoint) in
+            [("1 1", false), ("1 1", false), ("1 2", true), ("1 2", false)]
+        {
             let snapshot = commits.snapshot();
             commits.record_audit(&snapshot, history.into(), &[], &BTreeSet::new());
             assert_eq!(commits.needs_checkpoint, needs_checkpoint, "{history}");
@@ -211,12 +183,7 @@ mod tests {
         for (old_history, new_history, without_row, to_verify) in [
             // Confirmed on a connection that predates the table.
             ("server 1 ", "server 1 table", vec![transaction(2)], vec![]),
-            (
-                "server 1 table",
-                "server 2 table",
-                vec![],
-                vec![transaction(2)],
-            ),
+            ("server 1 table", "server 2 table", vec![], vec![transaction(2)]),
             ("server 1 table", "server 1 table", vec![], vec![]),
             // A participant's first audit.
             ("", "server 1 table", vec![], vec![]),
@@ -230,15 +197,8 @@ mod tests {
             }
             commits.add(transaction(2));
             commits.record_audit(&snapshot, new_history.into(), &[], &BTreeSet::new());
-            let expected_findings = AuditFindings {
-                without_row,
-                to_verify,
-            };
-            assert_eq!(
-                commits.snapshot().compare(new_history),
-                expected_findings,
-                "{old_history}"
-            );
+            let expected_findings = AuditFindings { without_row, to_verify };
+            assert_eq!(commits.snapshot().compare(new_history), expected_findings, "{old_history}");
             let snapshot = commits.snapshot();
             commits.record_audit(&snapshot, new_history.into(), &[], &BTreeSet::new());
             let findings = commits.snapshot().compare(new_history);

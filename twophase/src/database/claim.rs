@@ -22,19 +22,14 @@ const IDLE_TIMEOUT_MARGIN: Duration = Duration::from_secs(5);
 /// The maximum idle time of the connection that holds the name, which every survey uses. A longer
 /// idle time means that the participant is gone.
 pub(crate) fn claim_idle_timeout(limits: &Limits) -> Duration {
-    limits
-        .sweep_interval
-        .saturating_mul(2)
-        .max(limits.work_timeout)
+    limits.sweep_interval.saturating_mul(2).max(limits.work_timeout)
 }
 
 /// The time after which another participant that still holds the name must be alive.
 fn presumed_alive_after(limits: &Limits) -> Duration {
     let idle_timeout = limits.work_timeout.saturating_add(IDLE_TIMEOUT_MARGIN);
     let four_sweep_intervals = limits.sweep_interval.saturating_mul(4);
-    FAILURE_DETECTION_TIMEOUT
-        .max(four_sweep_intervals)
-        .max(idle_timeout)
+    FAILURE_DETECTION_TIMEOUT.max(four_sweep_intervals).max(idle_timeout)
 }
 
 /// A participant's claim to its name on the current server.
@@ -123,11 +118,7 @@ impl<D: Dialect> Database<D> {
             _ => self.claim_name(&mut state).await?,
         };
         let claim = &self.claim;
-        Ok(ClaimGuard {
-            session,
-            state,
-            claim,
-        })
+        Ok(ClaimGuard { session, state, claim })
     }
 
     async fn claim_name(&self, state: &mut ClaimState<D>) -> Result<D::Session, D::Error> {
@@ -136,9 +127,7 @@ impl<D: Dialect> Database<D> {
         }
         let mut session = self.dialect.connect().await?;
         if let Some(backend) = &state.backend {
-            self.dialect
-                .terminate_backend(&mut session, backend)
-                .await?;
+            self.dialect.terminate_backend(&mut session, backend).await?;
         }
         let name = self.names.prefix();
         if !self.dialect.claim(&mut session, &name).await? {
@@ -169,10 +158,7 @@ mod tests {
                 sweep_interval: Duration::from_secs(sweep_secs),
             };
             let released_within = claim_idle_timeout(&limits) + Duration::from_secs(1 + 3);
-            assert!(
-                released_within < presumed_alive_after(&limits),
-                "{limits:?}"
-            );
+            assert!(released_within < presumed_alive_after(&limits), "{limits:?}");
         }
     }
 }

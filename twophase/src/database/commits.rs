@@ -87,11 +87,7 @@ struct PendingCheckpoint {
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Saved {
     /// Used whenever there is nothing else to save, because earlier versions can read it.
-    Commits {
-        history: String,
-        order: Vec<Transaction>,
-        newest_forgotten: Vec<Transaction>,
-    },
+    Commits { history: String, order: Vec<Transaction>, newest_forgotten: Vec<Transaction> },
     All {
         history: String,
         order: Vec<Transaction>,
@@ -114,10 +110,7 @@ codec! {
 
 impl Commits {
     pub(super) fn for_node(node: Option<NodeId>) -> Self {
-        Self {
-            node,
-            ..Self::default()
-        }
+        Self { node, ..Self::default() }
     }
 
     pub(super) const fn node(&self) -> Option<NodeId> {
@@ -191,9 +184,7 @@ impl Commits {
             .pending_checkpoint
             .as_mut()
             .map(|pending_checkpoint| &mut pending_checkpoint.covered_count);
-        for covered_count in pending_covered_count
-            .into_iter()
-            .chain([&mut self.checkpointed_count])
+        for covered_count in pending_covered_count.into_iter().chain([&mut self.checkpointed_count])
         {
             *covered_count -= usize::from(position < *covered_count);
         }
@@ -211,9 +202,8 @@ impl Commits {
     /// Whether the marker row `marker_name` may be deleted: it belongs to this participant, and its proof
     /// is not needed now or after a restart.
     pub(super) fn may_delete_marker(&self, names: &TransactionNames, marker_name: &str) -> bool {
-        let transaction = names
-            .parse_transaction(marker_name)
-            .filter(|_| names.is_own(marker_name));
+        let transaction =
+            names.parse_transaction(marker_name).filter(|_| names.is_own(marker_name));
         transaction.is_some_and(|transaction| {
             self.may_have_forgotten(transaction)
                 && !self.may_be_restored(transaction)
@@ -236,10 +226,7 @@ impl Commits {
     /// Records that the database has committed a transaction that must abort.
     pub(super) fn record_reversed(&mut self, transaction: Transaction, is_unknown_to_log: bool) {
         self.mark_unconfirmed(transaction);
-        self.needs_checkpoint |= self
-            .reversed
-            .insert(transaction, is_unknown_to_log)
-            .is_none();
+        self.needs_checkpoint |= self.reversed.insert(transaction, is_unknown_to_log).is_none();
     }
 
     /// Records a commit that the server turns out to lack.
@@ -275,9 +262,7 @@ impl Commits {
             && let Some(pending_checkpoint) = &self.pending_checkpoint
             && pending_checkpoint.later_votes.contains(&transaction)
         {
-            self.checkpointed_count = self
-                .checkpointed_count
-                .max(pending_checkpoint.covered_count);
+            self.checkpointed_count = self.checkpointed_count.max(pending_checkpoint.covered_count);
             self.pending_checkpoint = None;
         }
     }
@@ -300,9 +285,8 @@ impl Commits {
         }
         self.checkpointed_count -= FORGET_BATCH_SIZE;
         if let Some(pending_checkpoint) = &mut self.pending_checkpoint {
-            pending_checkpoint.covered_count = pending_checkpoint
-                .covered_count
-                .saturating_sub(FORGET_BATCH_SIZE);
+            pending_checkpoint.covered_count =
+                pending_checkpoint.covered_count.saturating_sub(FORGET_BATCH_SIZE);
         }
         true
     }
@@ -324,11 +308,7 @@ impl Commits {
         let fits_version_1 =
             self.lost.is_empty() && self.on_other_servers.is_empty() && self.reversed.is_empty();
         let saved = match fits_version_1 {
-            true => Saved::Commits {
-                history,
-                order,
-                newest_forgotten,
-            },
+            true => Saved::Commits { history, order, newest_forgotten },
             false => Saved::All {
                 history,
                 order,
@@ -372,19 +352,10 @@ impl Commits {
             saved => (self.node, saved),
         };
         let (history, order, newest_forgotten, reversed) = match saved {
-            Saved::Commits {
-                history,
-                order,
-                newest_forgotten,
-            } => (history, order, newest_forgotten, Vec::new()),
-            Saved::All {
-                history,
-                order,
-                forgotten,
-                lost,
-                elsewhere,
-                reversed,
-            } => {
+            Saved::Commits { history, order, newest_forgotten } => {
+                (history, order, newest_forgotten, Vec::new())
+            }
+            Saved::All { history, order, forgotten, lost, elsewhere, reversed } => {
                 self.lost.extend(lost);
                 self.on_other_servers.extend(elsewhere);
                 self.reversed.extend(reversed.iter().copied());
@@ -407,8 +378,7 @@ impl Commits {
         }
         let keyed_by_coordinator =
             |transaction: Transaction| (transaction.coordinator, transaction);
-        self.newest_forgotten
-            .extend(newest_forgotten.into_iter().map(keyed_by_coordinator));
+        self.newest_forgotten.extend(newest_forgotten.into_iter().map(keyed_by_coordinator));
         self.had_marker_table = !history.is_empty() && !history.ends_with(' ');
         self.history = history;
         Ok(reversed)
@@ -440,11 +410,7 @@ mod tests {
     use consensus_core::{Boot, ClusterId};
 
     fn transaction(sequence: u64) -> Transaction {
-        Transaction {
-            coordinator: NodeId(1),
-            boot: Boot(1),
-            sequence,
-        }
+        Transaction { coordinator: NodeId(1), boot: Boot(1), sequence }
     }
 
     fn commits_up_to(commit_count: u64) -> Commits {
@@ -504,14 +470,8 @@ mod tests {
         commits.remove_undone(transaction(2));
         commits.remove_undone(transaction(9));
         assert_eq!(commits.checkpointed_count, 2);
-        assert_eq!(
-            commits.pending_checkpoint.as_ref().map(|r| r.covered_count),
-            Some(2)
-        );
-        assert_eq!(
-            commits.snapshot().compare("new").to_verify,
-            [transaction(1), transaction(3)]
-        );
+        assert_eq!(commits.pending_checkpoint.as_ref().map(|r| r.covered_count), Some(2));
+        assert_eq!(commits.snapshot().compare("new").to_verify, [transaction(1), transaction(3)]);
         assert!(!commits.contains(transaction(2)));
     }
 
@@ -524,11 +484,9 @@ mod tests {
         };
         let valid_state = Bytes::from(commits_up_to(2).save());
         let truncated_state = valid_state.slice(..valid_state.len() - 1);
-        for state in [
-            truncated_state.clone(),
-            with_node(truncated_state),
-            with_node(with_node(valid_state)),
-        ] {
+        for state in
+            [truncated_state.clone(), with_node(truncated_state), with_node(with_node(valid_state))]
+        {
             let mut commits = Commits::default();
             assert!(commits.restore(state).is_err());
             assert!(commits.node().is_none() && !commits.contains(transaction(1)));
@@ -550,9 +508,7 @@ mod tests {
         }
         let mut commits_without_node = commits_up_to(1);
         let mut restored_commits = Commits::for_node(Some(NodeId(2)));
-        restored_commits
-            .restore(commits_without_node.save().into())
-            .expect("it is valid");
+        restored_commits.restore(commits_without_node.save().into()).expect("it is valid");
         assert_eq!(restored_commits.node(), Some(NodeId(2)));
     }
 
@@ -562,10 +518,7 @@ mod tests {
         let mut commits = commits_up_to(2);
         commits.set_history("old".into());
         let snapshot = commits.snapshot();
-        assert_eq!(
-            snapshot.compare("new").to_verify,
-            [transaction(1), transaction(2)]
-        );
+        assert_eq!(snapshot.compare("new").to_verify, [transaction(1), transaction(2)]);
         commits.record_audit(&snapshot, "new".into(), &[transaction(1)], &BTreeSet::new());
         let commit_count = (REMEMBERED_MIN + FORGET_BATCH_SIZE) as u64;
         (3..=commit_count).for_each(|sequence| commits.add(transaction(sequence)));
@@ -573,14 +526,9 @@ mod tests {
         assert!(commits.forget_oldest_batch());
         assert!(!commits.is_recent(transaction(1)) && commits.contains(transaction(1)));
         let mut restored_commits = Commits::default();
-        restored_commits
-            .restore(commits.save().into())
-            .expect("it is valid");
+        restored_commits.restore(commits.save().into()).expect("it is valid");
         for mut commits in [commits, restored_commits] {
-            assert_eq!(
-                commits.lost_commits(),
-                [(transaction(1), Discrepancy::Lost)]
-            );
+            assert_eq!(commits.lost_commits(), [(transaction(1), Discrepancy::Lost)]);
             assert_eq!(commits.snapshot().compare("new").to_verify, []);
             commits.mark_confirmed(transaction(1));
             assert_eq!(commits.lost_commits(), []);
@@ -635,25 +583,16 @@ mod tests {
         restarted_commits.add(transaction(3));
         restarted_commits.add(transaction(4));
         let snapshot = restarted_commits.snapshot();
-        restarted_commits
-            .restore(state.into())
-            .expect("it is valid");
+        restarted_commits.restore(state.into()).expect("it is valid");
         assert_eq!(
             restarted_commits.iter().collect::<Vec<_>>(),
-            [
-                transaction(1),
-                transaction(2),
-                transaction(3),
-                transaction(4)
-            ]
+            [transaction(1), transaction(2), transaction(3), transaction(4)]
         );
         // A survey that was running in the meantime did not check the restored commits.
         restarted_commits.record_audit(&snapshot, "there".into(), &[], &BTreeSet::new());
         assert_eq!(restarted_commits.history(), "here");
         // The first release saved nothing.
-        restarted_commits
-            .restore(Bytes::new())
-            .expect("it is valid");
+        restarted_commits.restore(Bytes::new()).expect("it is valid");
         assert!(restarted_commits.contains(transaction(1)));
     }
 }

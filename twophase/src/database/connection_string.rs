@@ -47,13 +47,10 @@ pub(crate) fn extract_url_parameters(
 ) -> Result<String, ConnectionStringError> {
     // A `?` in a password does not start the query, and an `@` in the query ends no password.
     let authority_start = url.find("://").map_or(0, |scheme_end| scheme_end + 3);
-    let path_start = url[authority_start..]
-        .find('/')
-        .map_or(url.len(), |offset| authority_start + offset);
+    let path_start =
+        url[authority_start..].find('/').map_or(url.len(), |offset| authority_start + offset);
     let credentials_end = url[..path_start].find('@').unwrap_or(0);
-    let Some(query_start) = url[credentials_end..]
-        .find('?')
-        .map(|offset| credentials_end + offset)
+    let Some(query_start) = url[credentials_end..].find('?').map(|offset| credentials_end + offset)
     else {
         return Ok(url.into());
     };
@@ -62,10 +59,7 @@ pub(crate) fn extract_url_parameters(
         decoded.map_err(|_| invalid_string_error("a parameter is not UTF-8"))
     };
     let mut retained_parameters = Vec::new();
-    for parameter in url[query_start + 1..]
-        .split('&')
-        .filter(|text| !text.is_empty())
-    {
+    for parameter in url[query_start + 1..].split('&').filter(|text| !text.is_empty()) {
         let pair = parameter.split_once('=');
         let (key, value) =
             pair.ok_or_else(|| invalid_string_error("expected NAME=VALUE after `?` and `&`"))?;
@@ -95,10 +89,9 @@ impl ClientFiles {
         parameter_names: &str,
     ) -> Result<Option<Self>, ConnectionStringError> {
         match (certificate_path, key_path) {
-            (Some(certificate_path), Some(key_path)) => Ok(Some(Self {
-                certificate: certificate_path.into(),
-                key: key_path.into(),
-            })),
+            (Some(certificate_path), Some(key_path)) => {
+                Ok(Some(Self { certificate: certificate_path.into(), key: key_path.into() }))
+            }
             (None, None) => Ok(None),
             _ => Err(invalid_string_error(format!(
                 "a client certificate needs both {parameter_names}"
@@ -126,9 +119,7 @@ impl ClientFiles {
 pub(crate) fn read_roots(path: &Path) -> Result<RootCertStore, ConnectionStringError> {
     let mut roots = RootCertStore::empty();
     for certificate in read_certificates(path)? {
-        roots
-            .add(certificate)
-            .map_err(|error| unusable_file_error(path, error))?;
+        roots.add(certificate).map_err(|error| unusable_file_error(path, error))?;
     }
     Ok(roots)
 }
@@ -145,10 +136,7 @@ pub(crate) fn read_certificates(
 }
 
 pub(crate) fn unusable_file_error(path: &Path, reason: impl Display) -> ConnectionStringError {
-    ConnectionStringError::File {
-        path: path.into(),
-        reason: reason.to_string(),
-    }
+    ConnectionStringError::File { path: path.into(), reason: reason.to_string() }
 }
 
 /// Whether `name` is one of the servers' names for UTF-8.

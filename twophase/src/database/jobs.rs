@@ -94,9 +94,7 @@ impl<D: Dialect> Database<D> {
     }
 
     pub(crate) fn advice(&self) -> Option<&'static str> {
-        self.has_incomplete_wrapper
-            .load(SeqCst)
-            .then_some(INCOMPLETE_WRAPPER_ADVICE)
+        self.has_incomplete_wrapper.load(SeqCst).then_some(INCOMPLETE_WRAPPER_ADVICE)
     }
 
     pub(super) fn record_failure(&self, reason: &str) {
@@ -175,10 +173,7 @@ pub(super) struct Leftovers<B> {
 }
 
 impl<B> Leftovers<B> {
-    pub(super) const EMPTY: Self = Self {
-        backend: None,
-        name: None,
-    };
+    pub(super) const EMPTY: Self = Self { backend: None, name: None };
 
     pub(super) const fn is_empty(&self) -> bool {
         self.backend.is_none() && self.name.is_none()
@@ -201,10 +196,7 @@ impl<D: Dialect> Database<D> {
         cancel_signal: &Notify,
         stale_name: Option<String>,
     ) -> (Vote, Leftovers<D::Backend>) {
-        let mut leftovers = Leftovers {
-            backend: None,
-            name: stale_name,
-        };
+        let mut leftovers = Leftovers { backend: None, name: stale_name };
         let work_timeout = self.limits.work_timeout;
         let vote = tokio::select! {
             vote = self.try_prepare(transaction, work_bytes, executor, &mut leftovers) => vote,
@@ -252,14 +244,11 @@ impl<D: Dialect> Database<D> {
             }
         };
         leftovers.backend = Some(self.dialect.backend(&pooled_session.session));
-        if let Err(Refusal(reason)) = executor
-            .perform(&mut pooled_session.session, work_bytes)
-            .await
+        if let Err(Refusal(reason)) =
+            executor.perform(&mut pooled_session.session, work_bytes).await
         {
             // If the rollback fails, the connection is closed, which also rolls back.
-            let rollback = self
-                .dialect
-                .roll_back(&mut pooled_session.session, &transaction_name);
+            let rollback = self.dialect.roll_back(&mut pooled_session.session, &transaction_name);
             if rollback.await.is_ok() {
                 pooled_session.release_with_reset().await;
             }
@@ -267,9 +256,8 @@ impl<D: Dialect> Database<D> {
             return Vote::No { reason };
         }
         leftovers.name = Some(transaction_name.clone());
-        let (vote, needs_no_rollback) = self
-            .prepare_and_vote(&transaction_name, pooled_session)
-            .await;
+        let (vote, needs_no_rollback) =
+            self.prepare_and_vote(&transaction_name, pooled_session).await;
         leftovers.backend = None;
         if needs_no_rollback {
             leftovers.name = None;
@@ -281,19 +269,13 @@ impl<D: Dialect> Database<D> {
     async fn begin(&self, transaction_name: &str) -> Result<PooledSession<'_, D>, D::Error> {
         self.claim_connection().await?.put_back();
         let mut pooled_session = self.work_pool.checkout().await?;
-        match self
-            .dialect
-            .begin(&mut pooled_session.session, transaction_name)
-            .await
-        {
+        match self.dialect.begin(&mut pooled_session.session, transaction_name).await {
             Ok(()) => {}
             // The server restarted while the connection was idle.
             Err(_) if self.dialect.is_closed(&pooled_session.session) => {
                 drop(pooled_session);
                 pooled_session = self.work_pool.checkout().await?;
-                self.dialect
-                    .begin(&mut pooled_session.session, transaction_name)
-                    .await?;
+                self.dialect.begin(&mut pooled_session.session, transaction_name).await?;
             }
             Err(error) => return Err(error),
         }
@@ -308,25 +290,24 @@ impl<D: Dialect> Database<D> {
         mut pooled_session: PooledSession<'_, D>,
     ) -> (Vote, bool) {
         let backend = self.dialect.backend(&pooled_session.session);
-        let preparation = match self
-            .dialect
-            .prepare(&mut pooled_session.session, transaction_name)
-            .await
-        {
-            Ok(preparation) => preparation,
-            Err(error) if self.dialect.is_server_response(&error) => return (no_vote(error), true),
-            Err(error) => {
-                drop(pooled_session);
-                return match self.was_prepared(transaction_name, &backend).await {
-                    Ok(true) => {
-                        let redo = Bytes::from_static(HAS_ROW);
-                        (Vote::Yes { redo }, true)
-                    }
-                    Ok(false) => (no_vote(error), true),
-                    Err(reason) => (no_vote(reason.as_str()), false),
-                };
-            }
-        };
+        let preparation =
+            match self.dialect.prepare(&mut pooled_session.session, transaction_name).await {
+                Ok(preparation) => preparation,
+                Err(error) if self.dialect.is_server_response(&error) => {
+                    return (no_vote(error), true);
+                }
+                Err(error) => {
+                    drop(pooled_session);
+                    return match self.was_prepared(transaction_name, &backend).await {
+                        Ok(true) => {
+                            let redo = Bytes::from_static(HAS_ROW);
+                            (Vote::Yes { redo }, true)
+                        }
+                        Ok(false) => (no_vote(error), true),
+                        Err(reason) => (no_vote(reason.as_str()), false),
+                    };
+                }
+            };
         pooled_session.release_with_reset().await;
         match preparation {
             Preparation::Prepared { redo } => (Vote::Yes { redo }, true),
@@ -371,10 +352,7 @@ impl<D: Dialect> Database<D> {
     /// Terminates the backend, and returns whether it is gone.
     async fn terminate_backend(&self, backend: &D::Backend) -> Result<bool, D::Error> {
         let mut pooled_session = self.decision_pool.checkout().await?;
-        let is_gone = self
-            .dialect
-            .terminate_backend(&mut pooled_session.session, backend)
-            .await?;
+        let is_gone = self.dialect.terminate_backend(&mut pooled_session.session, backend).await?;
         pooled_session.release_with_reset().await;
         Ok(is_gone)
     }
@@ -424,19 +402,12 @@ impl<D: Dialect> Database<D> {
             return Ok(None);
         }
         let prepared_names = self.dialect.list_prepared(session).await?;
-        let result = match prepared_names
-            .iter()
-            .any(|(prepared_name, _)| prepared_name == name)
-        {
+        let result = match prepared_names.iter().any(|(prepared_name, _)| prepared_name == name) {
             false => Ok(false),
             true if self.dialect.list_markers(session).await?.is_none() => {
                 Err("its response was lost, and with it the only proof of its outcome".into())
             }
-            true => self
-                .dialect
-                .wait_until_durable(session)
-                .await?
-                .map_or(Ok(true), Err),
+            true => self.dialect.wait_until_durable(session).await?.map_or(Ok(true), Err),
         };
         pooled_session.release_with_reset().await;
         Ok(Some(result))
@@ -465,10 +436,7 @@ impl Default for Retry {
 
 impl Retry {
     pub(super) fn after_failures(failure_count: u32) -> Self {
-        Self {
-            failure_count,
-            started_at: Instant::now(),
-        }
+        Self { failure_count, started_at: Instant::now() }
     }
 
     pub(super) async fn back_off(&mut self) {

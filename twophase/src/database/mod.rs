@@ -316,13 +316,9 @@ impl Limits {
         statement_timeout: Duration,
         sweep_interval: Duration,
     ) -> Option<&'static str> {
-        let settings = [
-            ("statement_timeout", statement_timeout),
-            ("sweep", sweep_interval),
-        ];
-        let mut too_short_settings = settings
-            .into_iter()
-            .filter(|(_, value)| *value < Duration::from_millis(1));
+        let settings = [("statement_timeout", statement_timeout), ("sweep", sweep_interval)];
+        let mut too_short_settings =
+            settings.into_iter().filter(|(_, value)| *value < Duration::from_millis(1));
         too_short_settings.next().map(|(name, _)| name)
     }
 }

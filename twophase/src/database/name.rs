@@ -18,11 +18,7 @@ pub(crate) struct TransactionNames {
 
 impl TransactionNames {
     pub(crate) const fn new(cluster: ClusterId, participant: String) -> Self {
-        Self {
-            cluster,
-            participant,
-            is_sole_participant: false,
-        }
+        Self { cluster, participant, is_sole_participant: false }
     }
 
     /// The names of a cluster's only participant in a database, which is named after the database's
@@ -57,16 +53,12 @@ impl TransactionNames {
 
     /// The prefix of `name` if this participant assigned it, possibly under another database OID.
     fn former_prefix(&self, name: &str) -> Option<String> {
-        self.parse_sole_participant_prefix(name)
-            .filter(|_| self.is_sole_participant)
+        self.parse_sole_participant_prefix(name).filter(|_| self.is_sole_participant)
     }
 
     /// Whether `name` is the marker row by which this participant registered in its database.
     pub(crate) fn is_registration(&self, name: &str) -> bool {
-        name == self.prefix()
-            || self
-                .former_prefix(name)
-                .is_some_and(|prefix| prefix == name)
+        name == self.prefix() || self.former_prefix(name).is_some_and(|prefix| prefix == name)
     }
 
     fn legacy_prefix(&self) -> String {
@@ -116,11 +108,7 @@ fn parse_name(prefix: &str, name: &str) -> Option<Transaction> {
 }
 
 fn format_name(prefix: &str, transaction: Transaction) -> String {
-    let Transaction {
-        coordinator,
-        boot,
-        sequence,
-    } = transaction;
+    let Transaction { coordinator, boot, sequence } = transaction;
     format!("{prefix}{}:{}:{sequence}", coordinator.0, boot.0)
 }
 
@@ -134,21 +122,14 @@ mod tests {
             TransactionNames::new(ClusterId(cluster), participant.into())
         };
         let own_names = names_of(u128::MAX, "node65535");
-        let transaction = Transaction {
-            coordinator: NodeId(u16::MAX),
-            boot: Boot(u32::MAX),
-            sequence: u64::MAX,
-        };
+        let transaction =
+            Transaction { coordinator: NodeId(u16::MAX), boot: Boot(u32::MAX), sequence: u64::MAX };
         let name = own_names.name(transaction);
         assert!(name.len() < 128, "{name}");
         assert_eq!(own_names.parse_transaction(&name), Some(transaction));
         assert!(own_names.is_own(&name));
         let legacy_name = own_names.legacy_name(transaction);
-        assert_eq!(
-            own_names.parse_transaction(&legacy_name),
-            Some(transaction),
-            "{legacy_name}"
-        );
+        assert_eq!(own_names.parse_transaction(&legacy_name), Some(transaction), "{legacy_name}");
         assert!(
             !own_names.is_own(&legacy_name)
                 && TransactionNames::for_sole_participant(own_names.cluster, "5")
@@ -165,22 +146,14 @@ mod tests {
             prefix,
             "somebody else's".into(),
         ] {
-            assert_eq!(
-                own_names.parse_transaction(&foreign_name),
-                None,
-                "{foreign_name}"
-            );
+            assert_eq!(own_names.parse_transaction(&foreign_name), None, "{foreign_name}");
         }
     }
 
     #[test]
     fn a_database_keeps_its_names_when_its_oid_changes() {
         let names_of = |participant: &str| TransactionNames::new(ClusterId(7), participant.into());
-        let transaction = Transaction {
-            coordinator: NodeId(1),
-            boot: Boot(2),
-            sequence: 3,
-        };
+        let transaction = Transaction { coordinator: NodeId(1), boot: Boot(2), sequence: 3 };
         let former_names = names_of("database5");
         let name = former_names.name(transaction);
         let own_names = TransactionNames::for_sole_participant(ClusterId(7), "16384");
@@ -191,26 +164,14 @@ mod tests {
         );
         assert!(!own_names.is_registration(&name));
         let node_names = names_of("node5");
-        assert_eq!(
-            own_names.parse_transaction(&node_names.name(transaction)),
-            None
-        );
+        assert_eq!(own_names.parse_transaction(&node_names.name(transaction)), None);
         assert!(!own_names.is_registration(&node_names.prefix()));
         // A node may previously have run as the only participant in its database.
-        assert_eq!(
-            names_of("node6").transaction_proven_by(&name),
-            Some(transaction)
-        );
+        assert_eq!(names_of("node6").transaction_proven_by(&name), Some(transaction));
         assert_eq!(names_of("node6").parse_transaction(&name), None);
-        assert_eq!(
-            names_of("node6").transaction_proven_by(&node_names.name(transaction)),
-            None
-        );
+        assert_eq!(names_of("node6").transaction_proven_by(&node_names.name(transaction)), None);
         // Participants with their own node ID may share a database.
-        assert_eq!(
-            names_of("node6").parse_transaction(&node_names.name(transaction)),
-            None
-        );
+        assert_eq!(names_of("node6").parse_transaction(&node_names.name(transaction)), None);
         assert!(!names_of("node6").is_registration(&node_names.prefix()));
     }
 }

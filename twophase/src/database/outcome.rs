@@ -67,17 +67,12 @@ impl<D: Dialect> Database<D> {
         let (name, outcome) = (&decision.name, decision.outcome);
         if outcome == Outcome::Commit && decision.redo.is_empty() {
             // Obtain a proof first: the response may be lost, and there may be no marker row.
-            let new_proof = self
-                .dialect
-                .fetch_proof(&mut pooled_session.session, name)
-                .await?;
+            let new_proof = self.dialect.fetch_proof(&mut pooled_session.session, name).await?;
             if !new_proof.is_empty() {
                 *proof = new_proof;
             }
         }
-        let response = self
-            .dialect
-            .finish(&mut pooled_session.session, name, outcome);
+        let response = self.dialect.finish(&mut pooled_session.session, name, outcome);
         let response = response.await?;
         let is_unconfirmed = matches!(response, FinishResponse::Unconfirmed(_));
         let server_identity = Some(self.dialect.server_identity(&pooled_session.session));
@@ -86,8 +81,7 @@ impl<D: Dialect> Database<D> {
                 self.confirm_durable(&mut pooled_session.session).await?
             }
             FinishResponse::NotFound => {
-                self.verify_outcome(&mut pooled_session.session, decision, proof)
-                    .await?
+                self.verify_outcome(&mut pooled_session.session, decision, proof).await?
             }
             FinishResponse::RetryLater(reason) => AttemptResult::RetryLater(reason),
             FinishResponse::Unconfirmed(reason) => {
@@ -117,9 +111,7 @@ impl<D: Dialect> Database<D> {
             // If a marker table exists by now, a restart or a later survey would find the row
             // missing.
             let marker_names = core::slice::from_ref(name);
-            self.dialect
-                .insert_markers(&mut pooled_session.session, marker_names)
-                .await?;
+            self.dialect.insert_markers(&mut pooled_session.session, marker_names).await?;
         }
         // Skip the reset, which is another query: the result must be reported now (see above).
         pooled_session.release_clean();
@@ -129,8 +121,7 @@ impl<D: Dialect> Database<D> {
     /// Remembers which server has a commit, if no marker row proves it there.
     fn record_confirming_server(&self, session: &D::Session, transaction: Transaction) {
         if let Some(server_identity) = self.dialect.identity_if_no_marker_table(session) {
-            self.commits()
-                .record_confirming_server(transaction, server_identity);
+            self.commits().record_confirming_server(transaction, server_identity);
         }
     }
 
@@ -161,10 +152,7 @@ impl<D: Dialect> Database<D> {
         let legacy_name = self.names.legacy_name(*transaction);
         let mut proven_outcome = self.dialect.proven_outcome(session, name, redo).await?;
         if proven_outcome.is_none() && *name != legacy_name {
-            proven_outcome = self
-                .dialect
-                .proven_outcome(session, &legacy_name, redo)
-                .await?;
+            proven_outcome = self.dialect.proven_outcome(session, &legacy_name, redo).await?;
         }
         if proven_outcome.is_none() && !proof.is_empty() {
             proven_outcome = self.dialect.proven_outcome(session, name, proof).await?;
@@ -176,9 +164,8 @@ impl<D: Dialect> Database<D> {
             let markers = self.dialect.list_markers(session).await?;
             has_marker_table = markers.is_some();
             let markers = markers.unwrap_or_default();
-            let mut marked_transactions = markers
-                .iter()
-                .map(|name| self.names.transaction_proven_by(name));
+            let mut marked_transactions =
+                markers.iter().map(|name| self.names.transaction_proven_by(name));
             let is_marked = marked_transactions.any(|marked| marked == Some(*transaction));
             proven_outcome = is_marked.then_some(Outcome::Commit);
         }
@@ -220,9 +207,7 @@ impl<D: Dialect> Database<D> {
         let is_first_run = match self.dialect.list_markers(session).await? {
             Some(markers) if markers.iter().any(|name| self.names.is_registration(name)) => false,
             Some(_) => {
-                self.dialect
-                    .insert_markers(session, &[registration_marker])
-                    .await?;
+                self.dialect.insert_markers(session, &[registration_marker]).await?;
                 true
             }
             // Without a marker table, votes carry their own proof, so a vote without one is from
@@ -260,10 +245,8 @@ impl<D: Dialect> Database<D> {
         let discrepancy = self.unsettled().get(&transaction).copied();
         let mut pooled_session = self.decision_pool.checkout().await?;
         let (session, name) = (&mut pooled_session.session, &decision.name);
-        let is_committed = matches!(
-            discrepancy,
-            Some(Discrepancy::Committed | Discrepancy::Unknown)
-        );
+        let is_committed =
+            matches!(discrepancy, Some(Discrepancy::Committed | Discrepancy::Unknown));
         match decision.outcome {
             Outcome::Commit => {
                 // Write the marker row, so that the commit is not reported missing again.
@@ -273,11 +256,8 @@ impl<D: Dialect> Database<D> {
             }
             Outcome::Abort if is_committed => {
                 // Delete the marker row, which proves a commit whose work has since been undone.
-                let mut marker_names = self
-                    .dialect
-                    .list_markers(session)
-                    .await?
-                    .unwrap_or_default();
+                let mut marker_names =
+                    self.dialect.list_markers(session).await?.unwrap_or_default();
                 marker_names
                     .retain(|name| self.names.transaction_proven_by(name) == Some(transaction));
                 if !marker_names.is_empty() {

@@ -121,10 +121,8 @@ impl<D: Dialect> Resource for Participation<D> {
 
     fn tell(&mut self, event: Event) {
         let has_incomplete_wrapper = !self.forwarded_calls.is_complete();
-        let had_incomplete_wrapper = self
-            .database
-            .has_incomplete_wrapper
-            .swap(has_incomplete_wrapper, SeqCst);
+        let had_incomplete_wrapper =
+            self.database.has_incomplete_wrapper.swap(has_incomplete_wrapper, SeqCst);
         if let Some(advice) = self.database.advice()
             && !had_incomplete_wrapper
         {
@@ -133,9 +131,7 @@ impl<D: Dialect> Resource for Participation<D> {
         let input = match event {
             Event::Prepare { transaction, work } => SchedulerInput::Prepare(transaction, work),
             Event::Commit { transaction, redo } => {
-                self.database
-                    .commits()
-                    .record_outcome(transaction, Outcome::Commit);
+                self.database.commits().record_outcome(transaction, Outcome::Commit);
                 SchedulerInput::Decide(transaction, Outcome::Commit, redo)
             }
             Event::Abort { transaction } => {
@@ -190,9 +186,7 @@ impl<D: Dialect> Resource for Participation<D> {
         // List the lost commits now, because the database may not respond for a long time.
         self.database.refresh_lost_commits();
         for (transaction, is_unknown_to_log) in reversed_transactions {
-            let _ = self
-                .input_tx
-                .send(SchedulerInput::Reversed(transaction, is_unknown_to_log));
+            let _ = self.input_tx.send(SchedulerInput::Reversed(transaction, is_unknown_to_log));
         }
         let _ = self.input_tx.send(SchedulerInput::Survey);
     }

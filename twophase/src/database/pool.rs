@@ -36,17 +36,14 @@ impl<D: Dialect> Pool<D> {
     }
 
     fn lock_idle(&self) -> MutexGuard<'_, Vec<(Instant, D::Session)>> {
-        self.idle_sessions
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.idle_sessions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Closes the connections that were already idle at `requested_at`, the time of a request that
     /// got no response. Their server may have lost power, and each would take a full timeout to
     /// fail.
     pub(super) fn close_idle(&self, requested_at: Instant) {
-        self.lock_idle()
-            .retain(|(idle_since, _)| *idle_since > requested_at);
+        self.lock_idle().retain(|(idle_since, _)| *idle_since > requested_at);
     }
 
     /// Waits for a free slot in the pool, but not for the server to become available.
@@ -64,11 +61,7 @@ impl<D: Dialect> Pool<D> {
             Some(session) => session,
             None => self.dialect.connect().await?,
         };
-        Ok(PooledSession {
-            session,
-            pool: self,
-            _permit: permit,
-        })
+        Ok(PooledSession { session, pool: self, _permit: permit })
     }
 }
 

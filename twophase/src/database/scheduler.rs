@@ -197,8 +197,7 @@ impl<D: Dialect> Scheduler<D> {
                 if is_unknown_to_log {
                     self.unlogged_commits.insert(transaction);
                 }
-                self.unconfirmed_decisions
-                    .insert(transaction, (Outcome::Abort, Bytes::new()));
+                self.unconfirmed_decisions.insert(transaction, (Outcome::Abort, Bytes::new()));
                 self.on_discrepancy(transaction, Discrepancy::Committed);
             }
             SchedulerInput::Survey => self.start_survey(Retry::default()),
@@ -213,9 +212,7 @@ impl<D: Dialect> Scheduler<D> {
         {
             let reason = Bytes::from_static(EARLIER_ATTEMPT_REASON);
             let vote = Vote::No { reason };
-            return self
-                .outbox
-                .push_request(Request::Vote { transaction, vote });
+            return self.outbox.push_request(Request::Vote { transaction, vote });
         }
         let (database, executor) = (Arc::clone(&self.database), Arc::clone(&self.executor));
         let cancel_signal = Arc::<Notify>::default();
@@ -251,8 +248,7 @@ impl<D: Dialect> Scheduler<D> {
             self.legacy_votes.remove(&transaction);
             self.database.commits().record_yes_vote(transaction);
         }
-        self.outbox
-            .push_request(Request::Vote { transaction, vote });
+        self.outbox.push_request(Request::Vote { transaction, vote });
         let deferred_decision = match self.active_jobs.remove(&transaction) {
             Some(ActiveJob::Preparing(_, deferred_decision)) => deferred_decision,
             _ => None,
@@ -260,8 +256,7 @@ impl<D: Dialect> Scheduler<D> {
         if !leftovers.is_empty() {
             // Clean up after voting: the server may be down for a long time, and other databases
             // hold their locks until the vote.
-            self.active_jobs
-                .insert(transaction, ActiveJob::CleaningUp(deferred_decision));
+            self.active_jobs.insert(transaction, ActiveJob::CleaningUp(deferred_decision));
             let database = Arc::clone(&self.database);
             self.jobs.spawn(async move {
                 JobResult::AttemptCleanedUp(
@@ -353,8 +348,7 @@ impl<D: Dialect> Scheduler<D> {
     fn apply_outcome(&mut self, transaction: Transaction, outcome: Outcome, redo: Bytes) {
         let decision = self.build_decision(transaction, outcome, redo.clone());
         self.active_jobs.insert(transaction, ActiveJob::Deciding);
-        self.unconfirmed_decisions
-            .insert(transaction, (outcome, redo));
+        self.unconfirmed_decisions.insert(transaction, (outcome, redo));
         self.database.commits().mark_unconfirmed(transaction);
         let database = Arc::clone(&self.database);
         self.jobs.spawn(async move {
@@ -387,9 +381,7 @@ impl<D: Dialect> Scheduler<D> {
             Discrepancy::Committed if is_unknown_to_log => Discrepancy::Unknown,
             discrepancy => discrepancy,
         };
-        self.database
-            .unsettled()
-            .insert(transaction, reported_discrepancy);
+        self.database.unsettled().insert(transaction, reported_discrepancy);
         // Wake the node, which counts the unsettled transactions.
         self.outbox.wake();
         if discrepancy == Discrepancy::Committed {
@@ -428,8 +420,7 @@ impl<D: Dialect> Scheduler<D> {
             Outcome::Commit => Kept::Log,
             Outcome::Abort => Kept::Resource,
         };
-        self.outbox
-            .push_request(Request::Done { transaction, kept });
+        self.outbox.push_request(Request::Done { transaction, kept });
         if outcome == Outcome::Commit {
             self.database.commits().mark_unsaved();
         }
@@ -473,9 +464,7 @@ impl<D: Dialect> Scheduler<D> {
         self.database.commits().mark_unconfirmed(transaction);
         let database = Arc::clone(&self.database);
         self.jobs.spawn(async move {
-            let discrepancy = database
-                .apply_operator_decision(&decision, is_prepared)
-                .await;
+            let discrepancy = database.apply_operator_decision(&decision, is_prepared).await;
             JobResult::Settled(transaction, outcome, discrepancy)
         });
     }
@@ -563,9 +552,8 @@ impl<D: Dialect> Scheduler<D> {
         let unconfirmed_decisions = self.unconfirmed_decisions.iter();
         let unconfirmed_decisions = unconfirmed_decisions
             .filter(|(transaction, _)| !self.active_jobs.contains_key(transaction));
-        let unconfirmed_decisions: Vec<_> = unconfirmed_decisions
-            .map(|(t, decision)| (*t, decision.clone()))
-            .collect();
+        let unconfirmed_decisions: Vec<_> =
+            unconfirmed_decisions.map(|(t, decision)| (*t, decision.clone())).collect();
         for (transaction, (outcome, redo)) in unconfirmed_decisions {
             self.apply_outcome(transaction, outcome, redo);
         }
@@ -613,8 +601,7 @@ impl<D: Dialect> Scheduler<D> {
     }
 
     fn report_prepared(&self, transactions: Vec<Transaction>) {
-        self.outbox
-            .push_request(Request::FoundPrepared { transactions });
+        self.outbox.push_request(Request::FoundPrepared { transactions });
     }
 }
 

@@ -20,10 +20,7 @@ impl<D: Dialect> Database<D> {
     /// This participant's prepared transactions.
     pub(crate) async fn list_own_prepared(&self) -> Result<Vec<Prepared>, D::Error> {
         let mut pooled_session = self.decision_pool.checkout().await?;
-        let prepared_names = self
-            .dialect
-            .list_prepared(&mut pooled_session.session)
-            .await?;
+        let prepared_names = self.dialect.list_prepared(&mut pooled_session.session).await?;
         pooled_session.release_with_reset().await;
         let own_prepared = prepared_names.into_iter().filter_map(|(name, age)| {
             let transaction = self.names.parse_transaction(&name)?;
@@ -60,10 +57,7 @@ impl<D: Dialect> Database<D> {
         // Take this snapshot before reading the rows. Later commits are either on this server or
         // left to the next survey.
         let snapshot = self.commits().snapshot();
-        let AuditFindings {
-            without_row,
-            to_verify,
-        } = snapshot.compare(&history);
+        let AuditFindings { without_row, to_verify } = snapshot.compare(&history);
         if !without_row.is_empty() {
             let marker_names = without_row.iter().map(|t| self.names.name(*t));
             let marker_names: Vec<_> = marker_names.collect();
@@ -79,16 +73,9 @@ impl<D: Dialect> Database<D> {
         if is_first_survey || !to_verify.is_empty() || snapshot.has_lost_commits() {
             // Read the rows after the prepared list, so that a transaction that an operator commits
             // in between appears in at least one of them.
-            let markers = self
-                .dialect
-                .list_markers(session)
-                .await?
-                .unwrap_or_default();
-            proven_commits.extend(
-                markers
-                    .iter()
-                    .filter_map(|name| self.names.transaction_proven_by(name)),
-            );
+            let markers = self.dialect.list_markers(session).await?.unwrap_or_default();
+            proven_commits
+                .extend(markers.iter().filter_map(|name| self.names.transaction_proven_by(name)));
             if is_first_survey {
                 let markers = markers.iter().filter(|name| self.names.is_own(name));
                 own_commits.extend(markers.filter_map(|name| self.names.parse_transaction(name)));
@@ -96,21 +83,15 @@ impl<D: Dialect> Database<D> {
         }
         claim_guard.put_back();
         // Transactions that are still prepared are not missing: they will be committed again.
-        let prepared_set: BTreeSet<_> = prepared_transactions
-            .iter()
-            .map(|(transaction, _)| *transaction)
-            .collect();
+        let prepared_set: BTreeSet<_> =
+            prepared_transactions.iter().map(|(transaction, _)| *transaction).collect();
         let mut missing_commits = to_verify;
         missing_commits.retain(|transaction| {
             !proven_commits.contains(transaction) && !prepared_set.contains(transaction)
         });
         let mut commits = self.commits();
         commits.record_audit(&snapshot, history, &missing_commits, &proven_commits);
-        let committed_transactions = if is_first_survey {
-            proven_commits
-        } else {
-            BTreeSet::new()
-        };
+        let committed_transactions = if is_first_survey { proven_commits } else { BTreeSet::new() };
         Ok(Survey {
             prepared: prepared_transactions,
             committed: committed_transactions,
@@ -121,16 +102,11 @@ impl<D: Dialect> Database<D> {
     /// Deletes the marker rows of forgotten commits. After a failure, the next call deletes them.
     pub(super) async fn delete_obsolete_markers(&self) -> Result<(), D::Error> {
         let mut pooled_session = self.decision_pool.checkout().await?;
-        let markers = self
-            .dialect
-            .list_markers(&mut pooled_session.session)
-            .await?;
+        let markers = self.dialect.list_markers(&mut pooled_session.session).await?;
         let mut markers = markers.unwrap_or_default();
         markers.retain(|name| self.commits().may_delete_marker(&self.names, name));
         if !markers.is_empty() {
-            self.dialect
-                .delete_markers(&mut pooled_session.session, &markers)
-                .await?;
+            self.dialect.delete_markers(&mut pooled_session.session, &markers).await?;
         }
         pooled_session.release_with_reset().await;
         Ok(())

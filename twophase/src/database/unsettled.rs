@@ -17,10 +17,7 @@ pub struct Unsettled {
 
 impl Unsettled {
     pub(crate) const fn new(transaction: Transaction, discrepancy: Discrepancy) -> Self {
-        Self {
-            transaction,
-            why: discrepancy,
-        }
+        Self { transaction, why: discrepancy }
     }
 }
 

@@ -46,12 +46,7 @@ fn check_settings(settings: &BTreeMap<String, String>) -> Result<(), MysqlError>
     }
     let unsafe_setting_error = |setting, value: &str, consequence, required_value| {
         let value = value.into();
-        Err(MysqlError::Unsafe {
-            setting,
-            value,
-            because: consequence,
-            wanted: required_value,
-        })
+        Err(MysqlError::Unsafe { setting, value, because: consequence, wanted: required_value })
     };
     let flush_setting = "innodb_flush_log_at_trx_commit";
     if !["1", "3"].contains(&setting(flush_setting)) {
@@ -166,14 +161,8 @@ mod tests {
     #[test]
     fn rejection_names_the_setting_and_the_remedy() {
         assert_eq!(check_with_overrides(&[]), "fit");
-        assert_eq!(
-            check_with_overrides(&[("version", "8.0.30"), ("wsrep_on", "OFF")]),
-            "fit"
-        );
-        assert_eq!(
-            check_with_overrides(&[("log_bin", "OFF"), ("sync_binlog", "0")]),
-            "fit"
-        );
+        assert_eq!(check_with_overrides(&[("version", "8.0.30"), ("wsrep_on", "OFF")]), "fit");
+        assert_eq!(check_with_overrides(&[("log_bin", "OFF"), ("sync_binlog", "0")]), "fit");
         for (name, value, remedy) in [
             ("version", "10.4.32-MariaDB", "MariaDB 10.5 or newer"),
             ("version", "8.0.29", "MySQL 8.0.30 or newer"),
@@ -193,23 +182,13 @@ mod tests {
 
     #[test]
     fn versions_are_compared_by_their_numbers() {
-        for supported_version in [
-            "10.5.0-MariaDB",
-            "11.4.2-MariaDB-log",
-            "8.4.0",
-            "9.1.0",
-            "8.0.36-28",
-        ] {
-            assert!(
-                is_supported_version(supported_version),
-                "{supported_version}"
-            );
+        for supported_version in
+            ["10.5.0-MariaDB", "11.4.2-MariaDB-log", "8.4.0", "9.1.0", "8.0.36-28"]
+        {
+            assert!(is_supported_version(supported_version), "{supported_version}");
         }
         for unsupported_version in ["10.4.99-MariaDB", "8.0.4", "5.7.44", "MariaDB", ""] {
-            assert!(
-                !is_supported_version(unsupported_version),
-                "{unsupported_version}"
-            );
+            assert!(!is_supported_version(unsupported_version), "{unsupported_version}");
         }
     }
 }

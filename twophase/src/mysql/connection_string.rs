@@ -35,14 +35,7 @@ pub fn parse(url: &str) -> Result<Opts, ConnectionStringError> {
     let (mut ssl_mode, mut ca_path, mut certificate_path, mut key_path) = (None, None, None, None);
     let (mut library_option, mut charset) = (None, None);
     let remaining_url = extract_url_parameters(url, |name, value| {
-        if [
-            "require_ssl",
-            "verify_ca",
-            "verify_identity",
-            "built_in_roots",
-        ]
-        .contains(&name)
-        {
+        if ["require_ssl", "verify_ca", "verify_identity", "built_in_roots"].contains(&name) {
             library_option = Some(name.to_string());
         }
         match &*name.to_ascii_lowercase().replace(['-', '_'], "") {
@@ -76,17 +69,13 @@ pub fn parse(url: &str) -> Result<Opts, ConnectionStringError> {
     };
     match (ssl_mode.as_deref().or(implied_mode), library_option) {
         (Some(_), Some(name)) => {
-            return Err(invalid_string_error(format!(
-                "use either {name} or ssl-mode, not both"
-            )));
+            return Err(invalid_string_error(format!("use either {name} or ssl-mode, not both")));
         }
         // The client library would ignore the option, and connect in plain text.
         (None, Some(name))
             if opts.ssl_opts().is_none() && !remaining_url.contains("require_ssl=") =>
         {
-            return Err(invalid_string_error(format!(
-                "{name} needs require_ssl=true"
-            )));
+            return Err(invalid_string_error(format!("{name} needs require_ssl=true")));
         }
         (None | Some("DISABLED"), _) => {}
         (Some(ssl_mode), None) => {
@@ -96,9 +85,7 @@ pub fn parse(url: &str) -> Result<Opts, ConnectionStringError> {
     }
     if opts.ssl_opts().is_some() {
         if opts.socket().is_some() {
-            return Err(invalid_string_error(
-                "TLS needs TCP: remove `socket` or the TLS options",
-            ));
+            return Err(invalid_string_error("TLS needs TCP: remove `socket` or the TLS options"));
         }
         // The caller may connect with these options before it starts a participant.
         install_crypto_provider();
@@ -184,11 +171,7 @@ mod tests {
             let opts = parse_with_query(&format!("{query}&stmt_cache_size=7")).expect(query);
             let is_strict =
                 |tls: &SslOpts| !tls.accept_invalid_certs() && !tls.skip_domain_validation();
-            assert_eq!(
-                opts.ssl_opts().map(is_strict),
-                expected_strictness,
-                "{query}"
-            );
+            assert_eq!(opts.ssl_opts().map(is_strict), expected_strictness, "{query}");
             assert_eq!((opts.pass(), opts.stmt_cache_size()), (Some("secret"), 7));
         }
     }

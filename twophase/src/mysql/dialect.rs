@@ -276,11 +276,9 @@ impl Dialect for MySql {
         let database_name = database.db_name().unwrap_or_default();
         match database.socket() {
             Some(socket) => format!("{database_name} at {socket}"),
-            None => format!(
-                "{database_name} at {}:{}",
-                database.ip_or_hostname(),
-                database.tcp_port()
-            ),
+            None => {
+                format!("{database_name} at {}:{}", database.ip_or_hostname(), database.tcp_port())
+            }
         }
     }
 
@@ -321,9 +319,7 @@ impl Dialect for MySql {
 
     async fn claim(&self, session: &mut Session, name: &str) -> Result<bool, MysqlError> {
         let wait_timeout = wait_timeout_seconds(claim_idle_timeout(&self.settings.limits()));
-        session
-            .run(&format!("SET SESSION wait_timeout = {wait_timeout}"))
-            .await?;
+        session.run(&format!("SET SESSION wait_timeout = {wait_timeout}")).await?;
         let lock_result: Vec<Option<u8>> =
             convert_rows(session.execute("SELECT GET_LOCK(?, 1)", name).await?)?;
         session.holds_claim = lock_result == [Some(1)];
@@ -358,9 +354,7 @@ impl Dialect for MySql {
         }
         self.reconnect_if_lost(session).await?;
         session.state = State::Used;
-        session
-            .run(&format!("XA START {}", format_xid(name)))
-            .await?;
+        session.run(&format!("XA START {}", format_xid(name))).await?;
         // Insert the marker row first. After a deadlock, some versions autocommit the following
         // statements, and this one must not be among them (MySQL 99045, MDEV-37141).
         let insert_marker_sql = "INSERT INTO atomic_commit_outcome (name) VALUES (?)";
@@ -372,9 +366,7 @@ impl Dialect for MySql {
     async fn roll_back(&self, session: &mut Session, name: &str) -> Result<(), MysqlError> {
         // This fails after a deadlock, which has already ended the transaction.
         let _ = session.run(&format!("XA END {}", format_xid(name))).await;
-        session
-            .run(&format!("XA ROLLBACK {}", format_xid(name)))
-            .await
+        session.run(&format!("XA ROLLBACK {}", format_xid(name))).await
     }
 
     async fn prepare(&self, session: &mut Session, name: &str) -> Result<Preparation, MysqlError> {
@@ -398,9 +390,7 @@ impl Dialect for MySql {
         // fails, nothing else closes the connection, which keeps all others from finishing its
         // prepared transaction.
         let wait_timeout = wait_timeout_seconds(self.settings.response_timeout());
-        session
-            .run(&format!("SET SESSION wait_timeout = {wait_timeout}"))
-            .await?;
+        session.run(&format!("SET SESSION wait_timeout = {wait_timeout}")).await?;
         if let Err(error) = session.run(&format!("XA END {}", format_xid(name))).await {
             self.roll_back(session, name).await?;
             return reject(&error);
@@ -410,20 +400,13 @@ impl Dialect for MySql {
         let keeps_locks = self.settings.isolation == Isolation::Serializable;
         if rows_written == session.rows_written_at_begin && !keeps_locks {
             // Read-only, so the marker row is not needed either.
-            session
-                .run(&format!("XA ROLLBACK {}", format_xid(name)))
-                .await?;
+            session.run(&format!("XA ROLLBACK {}", format_xid(name))).await?;
             return Ok(Preparation::ReadOnly);
         }
-        match session
-            .run(&format!("XA PREPARE {}", format_xid(name)))
-            .await
-        {
+        match session.run(&format!("XA PREPARE {}", format_xid(name))).await {
             Ok(()) => {
                 session.state = State::HoldsPrepared(name.into());
-                Ok(Preparation::Prepared {
-                    redo: Bytes::from_static(HAS_ROW),
-                })
+                Ok(Preparation::Prepared { redo: Bytes::from_static(HAS_ROW) })
             }
             // The server rolled the transaction back. The caller closes the connection and votes
             // no.
@@ -450,10 +433,7 @@ impl Dialect for MySql {
         }
         // The server removes a connection from its list only once its work is complete or rolled
         // back.
-        match session
-            .run(&format!("KILL CONNECTION {}", backend.connection_id))
-            .await
-        {
+        match session.run(&format!("KILL CONNECTION {}", backend.connection_id)).await {
             Ok(()) => Ok(false),
             Err(error)
                 if has_code(&error, code::UNKNOWN_THREAD)
@@ -475,20 +455,13 @@ impl Dialect for MySql {
         let prepared_names = list_prepared(session).await?;
         // Only participants' names have a marker row, and they need no escaping.
         let is_plain = |c: char| c.is_ascii_alphanumeric() || c == ':';
-        let plain_names = prepared_names
-            .iter()
-            .filter(|name| name.chars().all(is_plain));
+        let plain_names = prepared_names.iter().filter(|name| name.chars().all(is_plain));
         let quoted_names: Vec<_> = plain_names.map(|name| format!("'{name}'")).collect();
         if quoted_names.is_empty() {
-            return Ok(prepared_names
-                .into_iter()
-                .map(|name| (name, Duration::ZERO))
-                .collect());
+            return Ok(prepared_names.into_iter().map(|name| (name, Duration::ZERO)).collect());
         }
         // Only a dirty read sees the rows of uncommitted transactions.
-        session
-            .run("SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED")
-            .await?;
+        session.run("SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED").await?;
         let sql = format!(
             "SELECT name, TIMESTAMPDIFF(SECOND, decided, NOW()) FROM atomic_commit_outcome \
              WHERE name IN ({}) {NO_ROW_LIMIT}",
@@ -522,9 +495,8 @@ impl Dialect for MySql {
             // After a switchover, the holder still leads to the old primary.
             if self.is_alive(&mut holder).await && holder.run(&sql).await.is_ok() {
                 let confirmed_response = FinishResponse::Confirmed;
-                let verified_response = self
-                    .verify_commit(session, name, outcome, confirmed_response)
-                    .await?;
+                let verified_response =
+                    self.verify_commit(session, name, outcome, confirmed_response).await?;
                 if verified_response == FinishResponse::Confirmed && holder.reset().await {
                     lock(&self.idle_sessions).push(holder);
                 }
@@ -573,9 +545,7 @@ impl Dialect for MySql {
         name: &str,
         _: &Bytes,
     ) -> Result<Option<Outcome>, MysqlError> {
-        Ok(has_marker_row(session, name)
-            .await?
-            .then_some(Outcome::Commit))
+        Ok(has_marker_row(session, name).await?.then_some(Outcome::Commit))
     }
 
     /// Nothing to wait for: the settings checked on every connection make each commit durable

@@ -197,10 +197,7 @@ impl From<MysqlError> for Refusal {
 fn describe_error(error: &mysql_async::Error) -> String {
     match error {
         mysql_async::Error::Server(server_error) => {
-            format!(
-                "{} ({}): {}",
-                server_error.code, server_error.state, server_error.message
-            )
+            format!("{} ({}): {}", server_error.code, server_error.state, server_error.message)
         }
         other => match connection_string::tls_remedy(other) {
             Some(remedy) => format!("{other}: {remedy}"),
@@ -319,9 +316,6 @@ mod tests {
         assert_eq!(sweep_result, too_short_error("sweep"));
         let statement_timeout_result =
             validate_with(|settings| settings.statement_timeout = Duration::ZERO);
-        assert_eq!(
-            statement_timeout_result,
-            too_short_error("statement_timeout")
-        );
+        assert_eq!(statement_timeout_result, too_short_error("statement_timeout"));
     }
 }

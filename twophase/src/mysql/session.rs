@@ -75,10 +75,7 @@ impl Session {
         let connect_future = tokio::time::timeout(timeout, Conn::new(opts));
         let connection = connect_future.await.map_err(|_| MysqlError::Silent)??;
         let mut session = Self {
-            backend: Backend {
-                connection_id: connection.id(),
-                server: String::new(),
-            },
+            backend: Backend { connection_id: connection.id(), server: String::new() },
             opened_at,
             holds_claim: false,
             has_snapshot_isolation: false,
@@ -106,8 +103,7 @@ impl Session {
         if !self.has_snapshot_isolation || self.isolation == Isolation::RepeatableRead {
             return Ok(());
         }
-        self.run("SET SESSION innodb_snapshot_isolation = OFF")
-            .await
+        self.run("SET SESSION innodb_snapshot_isolation = OFF").await
     }
 
     /// The underlying connection.
@@ -273,11 +269,8 @@ fn setup_statements(settings: &Settings) -> Vec<String> {
 /// The session settings for every connection, as one statement. Each product skips the other's
 /// comments.
 fn session_settings_sql(settings: &Settings) -> String {
-    let ceil_seconds = |limit: Duration| {
-        limit
-            .as_secs()
-            .saturating_add(u64::from(limit.subsec_nanos() > 0))
-    };
+    let ceil_seconds =
+        |limit: Duration| limit.as_secs().saturating_add(u64::from(limit.subsec_nanos() > 0));
     let lock_timeout_seconds = ceil_seconds(settings.lock_timeout).max(1);
     let statement_timeout = settings.statement_timeout;
     // A connection that has prepared a transaction keeps all others from finishing it until the

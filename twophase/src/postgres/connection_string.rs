@@ -80,11 +80,7 @@ pub fn parse(connection_string: &str) -> Result<(Config, Tls), ConnectionStringE
     let mut config = libpq::apply(&parsed_config, &libpq_parameters)?;
 
     let uses_system_roots = root_cert_path.as_deref() == Some("system");
-    let default_mode = if uses_system_roots {
-        "verify-full"
-    } else {
-        "prefer"
-    };
+    let default_mode = if uses_system_roots { "verify-full" } else { "prefer" };
     let ssl_mode = ssl_mode.as_deref().unwrap_or(default_mode);
     config.ssl_mode(match ssl_mode {
         "disable" => SslMode::Disable,
@@ -100,14 +96,10 @@ pub fn parse(connection_string: &str) -> Result<(Config, Tls), ConnectionStringE
     let roots = match root_cert_path {
         // Anyone can get a certificate from a public CA, so only the name identifies the server.
         Some(_) if uses_system_roots && !verifies_host_name => {
-            return Err(invalid_string_error(
-                "sslrootcert=system needs sslmode=verify-full",
-            ));
+            return Err(invalid_string_error("sslrootcert=system needs sslmode=verify-full"));
         }
         None if ssl_mode == "verify-ca" => {
-            return Err(invalid_string_error(
-                "sslmode=verify-ca needs sslrootcert=FILE",
-            ));
+            return Err(invalid_string_error("sslmode=verify-ca needs sslrootcert=FILE"));
         }
         _ if ssl_mode == "disable" => return Ok((config, Tls::new(None, false, None)?)),
         Some(path) if !uses_system_roots => Some(Roots::File(path.into())),
@@ -190,11 +182,7 @@ mod tests {
             ("sslmode=disable sslrootcert=/missing", "sslmode=disable"),
         ] {
             let (config, _) = parse(input).expect(input);
-            assert_eq!(
-                config,
-                equivalent_string.parse().expect(equivalent_string),
-                "{input}"
-            );
+            assert_eq!(config, equivalent_string.parse().expect(equivalent_string), "{input}");
         }
     }
 
@@ -209,23 +197,13 @@ mod tests {
             ("tcp_user_timeout=9000", "tcp_user_timeout=9"),
             ("keepalives_count=3", "keepalives_retries=3"),
             ("tcp_user_timeout=0 keepalives_count=0", ""),
-            (
-                "target_session_attrs=primary",
-                "target_session_attrs=read-write",
-            ),
+            ("target_session_attrs=primary", "target_session_attrs=read-write"),
             ("gssencmode=disable client_encoding=utf-8 sslsni=1", ""),
             ("fallback_application_name=b", "application_name=b"),
-            (
-                "application_name=a fallback_application_name=b",
-                "application_name=a",
-            ),
+            ("application_name=a fallback_application_name=b", "application_name=a"),
         ] {
             let (config, _) = parse(input).expect(input);
-            assert_eq!(
-                config,
-                equivalent_string.parse().expect(equivalent_string),
-                "{input}"
-            );
+            assert_eq!(config, equivalent_string.parse().expect(equivalent_string), "{input}");
         }
     }
 
@@ -234,10 +212,7 @@ mod tests {
         for (input, expected_remedy) in [
             ("sslmode=verify_full", "verify-ca or verify-full"),
             ("sslmode=verify-ca", "needs sslrootcert"),
-            (
-                "sslmode=require sslrootcert=system",
-                "needs sslmode=verify-full",
-            ),
+            ("sslmode=require sslrootcert=system", "needs sslmode=verify-full"),
             ("sslcert=a.pem", "both sslcert and sslkey"),
             ("gssencmode=require", "encrypt with sslmode"),
             ("client_encoding=LATIN1", "use UTF8"),

@@ -132,9 +132,7 @@ impl PostgreSql {
     }
 
     fn void_proofs(&self) -> MutexGuard<'_, BTreeSet<Bytes>> {
-        self.void_proofs
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.void_proofs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn primary(&self) -> MutexGuard<'_, Primary> {
@@ -213,11 +211,7 @@ impl Dialect for PostgreSql {
             })
             .collect();
         let database_name = database.get_dbname().or(database.get_user());
-        format!(
-            "{} at {}",
-            database_name.unwrap_or("postgres"),
-            hosts.join(",")
-        )
+        format!("{} at {}", database_name.unwrap_or("postgres"), hosts.join(","))
     }
 
     async fn connect(&self) -> Result<Session, PostgresError> {
@@ -291,11 +285,7 @@ impl Dialect for PostgreSql {
             session.query(begin_sql).await?;
             // The advisory lock serializes concurrent claims.
             session.execute(lock_sql, &[text_parameter(&name)]).await?;
-            if session
-                .execute(holders_sql, &[text_parameter(&name)])
-                .await?
-                .is_empty()
-            {
+            if session.execute(holders_sql, &[text_parameter(&name)]).await?.is_empty() {
                 let name = quote_literal(name);
                 // Set an idle timeout, because a pooler keeps the connection open when this
                 // participant's machine fails. The setting exists only from version 14.
@@ -336,10 +326,8 @@ impl Dialect for PostgreSql {
     async fn begin(&self, session: &mut Session, name: &str) -> Result<(), PostgresError> {
         // Fail early if the marker row could not be written.
         self.marker_table(session)?;
-        let begin_sql = format!(
-            "BEGIN; SET LOCAL {TRANSACTION_TAG_SETTING} = {}",
-            quote_literal(name)
-        );
+        let begin_sql =
+            format!("BEGIN; SET LOCAL {TRANSACTION_TAG_SETTING} = {}", quote_literal(name));
         session.query(&begin_sql).await.map(drop)
     }
 
@@ -404,9 +392,7 @@ impl Dialect for PostgreSql {
         };
         let redo = match proof_rows.first() {
             Some(xid_proof) => Bytes::copy_from_slice(xid_proof.as_bytes()),
-            None => [HAS_ROW, b" ", session.markers.oid().as_bytes()]
-                .concat()
-                .into(),
+            None => [HAS_ROW, b" ", session.markers.oid().as_bytes()].concat().into(),
         };
         let prepare_sql = format!("PREPARE TRANSACTION {}", quote_literal(name));
         session.query(&prepare_sql).await?;
@@ -632,10 +618,7 @@ impl Dialect for PostgreSql {
              ELSE {SERVER_START_TIME_SQL} || ' ' || coalesce(to_regclass($1)::oid::text, '') END"
         );
         let table_name = self.marker_table(session)?;
-        let history = session
-            .execute(&sql, &[text_parameter(&table_name)])
-            .await?
-            .pop();
+        let history = session.execute(&sql, &[text_parameter(&table_name)]).await?.pop();
         self.record_primary_response(session)?;
         history.ok_or(PostgresError::MissingValue("pg_control_system()"))
     }

@@ -51,10 +51,8 @@ where
             );
         }
     }
-    let connect_future = timeout(
-        total_timeout,
-        connect_to_best_host(hosts, host_timeout, settings, tls, primary),
-    );
+    let connect_future =
+        timeout(total_timeout, connect_to_best_host(hosts, host_timeout, settings, tls, primary));
     connect_future.await.map_err(|_| PostgresError::Silent)?
 }
 
@@ -148,10 +146,9 @@ fn split_by_host(database: &Config) -> Vec<Config> {
     let (host_names, addresses) = (database.get_hosts(), database.get_hostaddrs());
     let ports = database.get_ports();
     let host_count = host_names.len().max(addresses.len());
-    let is_valid = [host_names.len(), addresses.len()]
-        .iter()
-        .all(|length| [0, host_count].contains(length))
-        && (ports.len() < 2 || ports.len() == host_count);
+    let is_valid =
+        [host_names.len(), addresses.len()].iter().all(|length| [0, host_count].contains(length))
+            && (ports.len() < 2 || ports.len() == host_count);
     let hosts = (0..host_count).filter(|_| is_valid).map(|position| {
         let mut host = without_host(database);
         match host_names.get(position) {

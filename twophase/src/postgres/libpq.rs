@@ -67,11 +67,7 @@ fn set_parameter(config: &mut Config, name: &str, value: &str) -> Result<(), &'s
         ("host", _) => value.split(',').fold(config, Config::host),
         ("port", _) => {
             let parse_port = |port: &str| {
-                if port.is_empty() {
-                    Ok(5432)
-                } else {
-                    parse_number(port)
-                }
+                if port.is_empty() { Ok(5432) } else { parse_number(port) }
             };
             let ports: Result<Vec<_>, _> = value.split(',').map(parse_port).collect();
             ports?.into_iter().fold(config, Config::port)
@@ -119,7 +115,5 @@ fn set_parameter(config: &mut Config, name: &str, value: &str) -> Result<(), &'s
 }
 
 fn parse_number<T: FromStr>(value: &str) -> Result<T, &'static str> {
-    value
-        .parse()
-        .map_err(|_| "write a number in the valid range, without a unit")
+    value.parse().map_err(|_| "write a number in the valid range, without a unit")
 }

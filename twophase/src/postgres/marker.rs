@@ -72,10 +72,7 @@ impl MarkerTable {
         Ok(rows.first().map(|row| {
             let column = |index| row.get(index).unwrap_or_default().into();
             match row.get(1) {
-                Some("t") => Self::Usable {
-                    name: column(0),
-                    oid: column(2),
-                },
+                Some("t") => Self::Usable { name: column(0), oid: column(2) },
                 _ => Self::Unusable(column(0)),
             }
         }))
@@ -100,10 +97,7 @@ pub(super) async fn table_name_by_oid(
     }
     let sql = "SELECT oid::regclass::text FROM pg_class WHERE oid = $1::oid AND relname = $2";
     Ok(session
-        .execute(
-            sql,
-            &[text_parameter(&oid), text_parameter(&MARKER_TABLE_NAME)],
-        )
+        .execute(sql, &[text_parameter(&oid), text_parameter(&MARKER_TABLE_NAME)])
         .await?
         .pop())
 }
@@ -111,9 +105,7 @@ pub(super) async fn table_name_by_oid(
 // Tracking this participant's marker table.
 impl PostgreSql {
     pub(super) fn marker_table_oid(&self) -> MutexGuard<'_, String> {
-        self.marker_table_oid
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.marker_table_oid.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The name of the marker table, quoted for use in a statement. Fails whenever commits would
@@ -221,10 +213,7 @@ pub(super) async fn xid_proof_of(
          || ' ' || left(pg_walfile_name(pg_current_wal_lsn()), 8) FROM pg_control_system(), \
          (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint AS next) AS numbers, \
          pg_prepared_xacts WHERE gid = $1 AND database = current_database()";
-    let proof = session
-        .execute(sql, &[text_parameter(&transaction_name)])
-        .await?
-        .pop();
+    let proof = session.execute(sql, &[text_parameter(&transaction_name)]).await?.pop();
     Ok(proof.unwrap_or_default().into())
 }
 
@@ -266,10 +255,7 @@ async fn xid_status(session: &Session, redo: &Bytes) -> Result<Option<String>, P
         "SELECT coalesce(pg_xact_status($1::xid8), '{DELETED_XID_STATUS}') WHERE ({SERVER_IDENTITY_SQL}) = $2"
     );
     Ok(session
-        .execute(
-            &sql,
-            &[text_parameter(&xid), text_parameter(&server_identity)],
-        )
+        .execute(&sql, &[text_parameter(&xid), text_parameter(&server_identity)])
         .await?
         .pop())
 }

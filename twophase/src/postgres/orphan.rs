@@ -26,16 +26,11 @@ pub(super) struct Orphans {
 
 impl Orphans {
     pub(super) const fn new(prefix: String) -> Self {
-        Self {
-            prefix,
-            remaining: Mutex::new(None),
-        }
+        Self { prefix, remaining: Mutex::new(None) }
     }
 
     fn remaining(&self) -> MutexGuard<'_, Option<BTreeSet<String>>> {
-        self.remaining
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.remaining.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Fails while the server has any orphans. The server must not be in recovery.

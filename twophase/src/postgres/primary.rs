@@ -26,11 +26,9 @@ impl Instance {
         let [own_identity, other_identity] =
             [self, other].map(|instance| instance.server.split_once(' '));
         // Timelines are eight hexadecimal digits, so string order is numeric order.
-        own_identity
-            .zip(other_identity)
-            .is_some_and(|(own_identity, other_identity)| {
-                own_identity.0 == other_identity.0 && own_identity.1 > other_identity.1
-            })
+        own_identity.zip(other_identity).is_some_and(|(own_identity, other_identity)| {
+            own_identity.0 == other_identity.0 && own_identity.1 > other_identity.1
+        })
     }
 }
 
@@ -45,10 +43,7 @@ pub(super) struct Primary {
 
 impl Primary {
     pub(super) const fn new(instance: Instance) -> Self {
-        Self {
-            instance,
-            silent_since: None,
-        }
+        Self { instance, silent_since: None }
     }
 
     /// Records a response on an existing connection. Returns whether its server is still the
@@ -81,10 +76,8 @@ impl Primary {
         let (Some(system_identifier), Some(timeline)) = (fields.next(), fields.next()) else {
             return;
         };
-        let earlier_instance = Instance {
-            server: [system_identifier, timeline].join(" "),
-            start_time: String::new(),
-        };
+        let earlier_instance =
+            Instance { server: [system_identifier, timeline].join(" "), start_time: String::new() };
         if self.instance.server.is_empty() || earlier_instance.supersedes(&self.instance) {
             *self = Self::new(earlier_instance);
         }
@@ -96,10 +89,7 @@ mod tests {
     use super::*;
 
     fn instance(server: &str, start_time: &str) -> Instance {
-        Instance {
-            server: server.into(),
-            start_time: start_time.into(),
-        }
+        Instance { server: server.into(), start_time: start_time.into() }
     }
 
     #[test]
@@ -145,11 +135,7 @@ mod tests {
             let mut primary = Primary::new(old_instance.clone());
             primary.resume(history);
             assert_eq!(primary.instance == old_instance, is_usable, "{history}");
-            assert_eq!(
-                primary.try_adopt(&old_instance, now),
-                is_usable,
-                "{history}"
-            );
+            assert_eq!(primary.try_adopt(&old_instance, now), is_usable, "{history}");
             // All servers were in recovery at startup.
             let mut primary = Primary::new(Instance::default());
             primary.resume(history);

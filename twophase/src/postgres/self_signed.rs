@@ -30,9 +30,7 @@ impl<'a> SelfSigned<'a> {
         trusted_certificates: &[CertificateDer<'_>],
         der: &'a CertificateDer<'a>,
     ) -> Option<Self> {
-        trusted_certificates
-            .iter()
-            .find(|root| root[..] == der[..])?;
+        trusted_certificates.iter().find(|root| root[..] == der[..])?;
         let fields = Certificate::from_der(der).ok()?.tbs_certificate;
         (fields.issuer == fields.subject).then_some(Self { der, fields })
     }
@@ -62,11 +60,7 @@ impl<'a> SelfSigned<'a> {
         let Some(server_name) = server_name else {
             return Ok(());
         };
-        if fields
-            .get::<SubjectAltName>()
-            .map_err(malformed_error)?
-            .is_some()
-        {
+        if fields.get::<SubjectAltName>().map_err(malformed_error)?.is_some() {
             return verify_server_name(&ParsedCertificate::try_from(self.der)?, server_name);
         }
         let mut attributes = fields.subject.0.iter().flat_map(|part| part.0.iter());

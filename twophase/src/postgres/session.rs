@@ -194,10 +194,7 @@ impl Session {
         });
         let mut session = Self {
             client,
-            backend: Backend {
-                pid: 0,
-                start_time: 0,
-            },
+            backend: Backend { pid: 0, start_time: 0 },
             is_in_recovery: false,
             instance: Instance::default(),
             markers: MarkerTable::None,

@@ -64,11 +64,7 @@ impl Tls {
         verifies_name: bool,
         client_files: Option<ClientFiles>,
     ) -> Result<Self, ConnectionStringError> {
-        let tls = Self {
-            roots,
-            verifies_name,
-            client_files,
-        };
+        let tls = Self { roots, verifies_name, client_files };
         // Report a bad file now, instead of as a connection failure that is retried.
         tls.build_config()?;
         Ok(tls)
@@ -95,9 +91,7 @@ impl Tls {
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(|error| {
-                invalid_string_error(format!(
-                    "the installed crypto provider is unusable: {error}"
-                ))
+                invalid_string_error(format!("the installed crypto provider is unusable: {error}"))
             })?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
@@ -125,10 +119,7 @@ fn load_client_identity(
     if let (Some(public_key), Some(certificate_key)) = (key.public_key(), certificate_key)
         && public_key[..] != certificate_key[..]
     {
-        return Err(unusable_file_error(
-            &files.key,
-            "it is not the key of sslcert",
-        ));
+        return Err(unusable_file_error(&files.key, "it is not the key of sslcert"));
     }
     Ok(CertifiedKey::new(chain, key).into())
 }
@@ -180,28 +171,26 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let server_name = self.verifies_name.then_some(server_name);
-        let result = match (
-            &self.roots,
-            SelfSigned::find_trusted(&self.root_certificates, end_entity),
-        ) {
-            (None, _) => Ok(()),
-            (Some(_), Some(certificate)) => certificate.verify(server_name, now),
-            (Some(roots), None) => {
-                ParsedCertificate::try_from(end_entity).and_then(|parsed_certificate| {
-                    let algorithms = self.algorithms.all;
-                    verify_server_cert_signed_by_trust_anchor(
-                        &parsed_certificate,
-                        roots,
-                        intermediates,
-                        now,
-                        algorithms,
-                    )?;
-                    server_name.map_or(Ok(()), |server_name| {
-                        verify_server_name(&parsed_certificate, server_name)
+        let result =
+            match (&self.roots, SelfSigned::find_trusted(&self.root_certificates, end_entity)) {
+                (None, _) => Ok(()),
+                (Some(_), Some(certificate)) => certificate.verify(server_name, now),
+                (Some(roots), None) => {
+                    ParsedCertificate::try_from(end_entity).and_then(|parsed_certificate| {
+                        let algorithms = self.algorithms.all;
+                        verify_server_cert_signed_by_trust_anchor(
+                            &parsed_certificate,
+                            roots,
+                            intermediates,
+                            now,
+                            algorithms,
+                        )?;
+                        server_name.map_or(Ok(()), |server_name| {
+                            verify_server_name(&parsed_certificate, server_name)
+                        })
                     })
-                })
-            }
-        };
+                }
+            };
         result.map_err(with_remedy)?;
         Ok(ServerCertVerified::assertion())
     }

@@ -187,10 +187,7 @@ impl<P: Database, Q: Database> Bank<P, Q> {
                 if output.status.success() {
                     let stdout = String::from_utf8(output.stdout).unwrap();
                     let transaction = stdout.trim().strip_prefix("paid by ").map(str::to_owned);
-                    return Receipt {
-                        attempts,
-                        transaction,
-                    };
+                    return Receipt { attempts, transaction };
                 }
                 let stderr = String::from_utf8_lossy(&output.stderr);
                 assert!(Instant::now() < deadline, "{stderr}");
@@ -209,10 +206,7 @@ impl<P: Database, Q: Database> Bank<P, Q> {
             (prepared_count == 0).then_some(())
         })
         .await;
-        [
-            read_payments(&self.payer, -1).await,
-            read_payments(&self.payee, 1).await,
-        ]
+        [read_payments(&self.payer, -1).await, read_payments(&self.payee, 1).await]
     }
 
     /// Both databases have made these payments, each once.
@@ -228,33 +222,21 @@ impl<P: Database, Q: Database> Bank<P, Q> {
     pub(crate) async fn assert_rejects_another_amount(mut self) {
         let payment = tokio::task::spawn_blocking(self.payment_job("rent", 250));
         payment.await.unwrap();
-        assert_eq!(
-            self.nodes.ask(&["pay", "rent", "250"]),
-            Ok("paid before".into())
-        );
+        assert_eq!(self.nodes.ask(&["pay", "rent", "250"]), Ok("paid before".into()));
         let rejection = self.nodes.ask(&["pay", "rent", "300"]).unwrap_err();
-        assert!(
-            rejection.contains("not paid: another amount"),
-            "{rejection}"
-        );
+        assert!(rejection.contains("not paid: another amount"), "{rejection}");
         let rejection = self.nodes.ask(&["pay", "yacht", "1000000"]).unwrap_err();
         assert!(rejection.contains("not paid: the account"), "{rejection}");
         self.kill(Victim::Server(PAYEE));
         let unknown_outcome_error = self.nodes.ask(&["pay", "food", "10"]).unwrap_err();
-        assert!(
-            !unknown_outcome_error.contains("not paid"),
-            "{unknown_outcome_error}"
-        );
+        assert!(!unknown_outcome_error.contains("not paid"), "{unknown_outcome_error}");
         self.restart_if_killed().await;
         let payment = tokio::task::spawn_blocking(self.payment_job("food", 10));
         payment.await.unwrap();
         // This is a different name, even if the database ignores trailing spaces when it compares
         // text.
         let payment = tokio::task::spawn_blocking(self.payment_job("rent ", 250));
-        assert!(
-            payment.await.unwrap().transaction.is_some(),
-            "taken for a repeat"
-        );
+        assert!(payment.await.unwrap().transaction.is_some(), "taken for a repeat");
         let payments = [("rent", 250), ("food", 10), ("rent ", 250)];
         let payments = payments.map(|(name, amount)| (name.to_owned(), amount));
         self.assert_payments(&payments.into()).await;
@@ -310,19 +292,16 @@ impl<P: Database, Q: Database> Bank<P, Q> {
             let payment = tokio::task::spawn_blocking(self.payment_job(step, 10));
             payments.insert(step.to_owned(), 10);
             let mut lost_node = None;
-            wait_until(
-                &format!("paid although a node is lost at {step}"),
-                async || {
-                    if let Some(node) = self.all_nodes().find(|node| self.nodes.has_ended(*node)) {
-                        assert_eq!(*lost_node.get_or_insert(node), node, "two are lost");
-                        if [PAYER, PAYEE].contains(&node) {
-                            self.nodes.kill(node);
-                            self.start_node(node, None);
-                        }
+            wait_until(&format!("paid although a node is lost at {step}"), async || {
+                if let Some(node) = self.all_nodes().find(|node| self.nodes.has_ended(*node)) {
+                    assert_eq!(*lost_node.get_or_insert(node), node, "two are lost");
+                    if [PAYER, PAYEE].contains(&node) {
+                        self.nodes.kill(node);
+                        self.start_node(node, None);
                     }
-                    (payment.is_finished() && lost_node.is_some()).then_some(())
-                },
-            )
+                }
+                (payment.is_finished() && lost_node.is_some()).then_some(())
+            })
             .await;
             let attempts = payment.await.unwrap().attempts;
             println!("{lost_node:?} lost at {step}: asked for {attempts} times");
@@ -415,10 +394,8 @@ impl Payments {
         bank: &Bank<P, Q>,
     ) -> Option<(String, Receipt)> {
         while self.started.len() < self.count && self.in_flight.len() < 4 {
-            let (name, amount) = (
-                format!("payment-{}", self.started.len()),
-                1 + self.started.len() as i64 % 7,
-            );
+            let (name, amount) =
+                (format!("payment-{}", self.started.len()), 1 + self.started.len() as i64 % 7);
             let pay = bank.payment_job(&name, amount);
             self.started.insert(name.clone(), amount);
             self.in_flight.spawn_blocking(move || (name, pay()));

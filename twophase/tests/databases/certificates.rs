@@ -44,17 +44,11 @@ pub(crate) fn write(dir: &Path) {
 /// those of `openssl req -x509` are.
 pub(crate) fn self_sign(dir: &Path, adjust_params: fn(&mut CertificateParams)) {
     let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
-    params
-        .distinguished_name
-        .push(DnType::CommonName, "localhost");
+    params.distinguished_name.push(DnType::CommonName, "localhost");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     adjust_params(&mut params);
     let key = KeyPair::generate().unwrap();
-    fs::write(
-        dir.join("server.pem"),
-        params.self_signed(&key).unwrap().pem(),
-    )
-    .unwrap();
+    fs::write(dir.join("server.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
     fs::write(dir.join("server.key"), key.serialize_pem()).unwrap();
 }
 
@@ -63,16 +57,8 @@ pub(crate) fn self_sign(dir: &Path, adjust_params: fn(&mut CertificateParams)) {
 pub(crate) fn use_version_1(dir: &Path) {
     fs::write(dir.join("ca.pem"), include_str!("version-1/ca.pem")).unwrap();
     for name in ["server", "client"] {
-        fs::write(
-            dir.join(format!("{name}.pem")),
-            include_str!("version-1/leaf.pem"),
-        )
-        .unwrap();
-        fs::write(
-            dir.join(format!("{name}.key")),
-            include_str!("version-1/leaf.key"),
-        )
-        .unwrap();
+        fs::write(dir.join(format!("{name}.pem")), include_str!("version-1/leaf.pem")).unwrap();
+        fs::write(dir.join(format!("{name}.key")), include_str!("version-1/leaf.key")).unwrap();
     }
 }
 

@@ -44,10 +44,7 @@ pub(crate) fn assert_each_row_names_a_test(section: &str, tests: &[&str]) {
     let mut row_count = 0;
     for table in section.split("\n\n").map(str::trim) {
         let mut lines = table.lines();
-        if !lines
-            .next()
-            .is_some_and(|header| header.ends_with("| test |"))
-        {
+        if !lines.next().is_some_and(|header| header.ends_with("| test |")) {
             continue;
         }
         for row in lines.skip(1) {

@@ -33,12 +33,7 @@ impl<R: Resource> Participant<R> {
         resource.woken_by(Waker::from(Arc::clone(&waker)));
         // Make the same calls as a starting node.
         let _ = (resource.forbids_downgrade(), resource.unsettled());
-        Self {
-            resource,
-            redo: Bytes::new(),
-            waker,
-            requests: Vec::new(),
-        }
+        Self { resource, redo: Bytes::new(), waker, requests: Vec::new() }
     }
 
     /// The resource's next request, skipping checkpoint requests.
@@ -50,11 +45,7 @@ impl<R: Resource> Participant<R> {
             }
         };
         // Only the resource reads `redo`: a vote is compared without it.
-        if let Request::Vote {
-            vote: Vote::Yes { redo },
-            ..
-        } = &mut request
-        {
+        if let Request::Vote { vote: Vote::Yes { redo }, .. } = &mut request {
             self.redo = core::mem::take(redo);
         }
         request
@@ -97,10 +88,11 @@ impl<R: Resource> Participant<R> {
             match self.next_request().await {
                 // The resource has listed the prepared transactions.
                 Request::FoundPrepared { .. } => {}
-                Request::Done {
-                    transaction: applied_transaction,
-                    kept,
-                } if applied_transaction == transaction => return kept,
+                Request::Done { transaction: applied_transaction, kept }
+                    if applied_transaction == transaction =>
+                {
+                    return kept;
+                }
                 other => panic!("{other:?}"),
             }
         }
@@ -115,10 +107,8 @@ impl<R: Resource> Participant<R> {
     }
 
     pub(crate) async fn prepare(&mut self, sequence: u64, work: &str) -> Vote {
-        let (transaction, work) = (
-            transaction_id(sequence),
-            Bytes::copy_from_slice(work.as_bytes()),
-        );
+        let (transaction, work) =
+            (transaction_id(sequence), Bytes::copy_from_slice(work.as_bytes()));
         self.resource.tell(Event::Prepare { transaction, work });
         loop {
             match self.next_request().await {
@@ -142,11 +132,7 @@ impl<R: Resource> Participant<R> {
 }
 
 pub(crate) fn transaction_id(sequence: u64) -> Transaction {
-    Transaction {
-        coordinator: NodeId(1),
-        boot: Boot(1),
-        sequence,
-    }
+    Transaction { coordinator: NodeId(1), boot: Boot(1), sequence }
 }
 
 pub(crate) const YES: Vote = Vote::Yes { redo: Bytes::new() };

@@ -51,9 +51,7 @@ pub(crate) fn start(
     fault: Fault,
 ) -> Arc<AtomicU32> {
     let listener = UnixListener::bind(listen_path).unwrap();
-    let fault = Arc::new(Mutex::new(
-        Some(fault).filter(|fault| *fault != Fault::None),
-    ));
+    let fault = Arc::new(Mutex::new(Some(fault).filter(|fault| *fault != Fault::None)));
     let connection_count = Arc::<AtomicU32>::default();
     let shared_count = Arc::clone(&connection_count);
     tokio::spawn(async move {
@@ -136,9 +134,7 @@ const ENCODING_REPLACEMENT: [&[u8]; 2] = [b"client_encoding\0UTF8\0", b"client_e
 
 fn replace(bytes: &mut [u8], [from, to]: [&[u8]; 2]) {
     let mut offset = 0;
-    while let Some(position) = bytes[offset..]
-        .windows(from.len())
-        .position(|window| window == from)
+    while let Some(position) = bytes[offset..].windows(from.len()).position(|window| window == from)
     {
         offset += position + to.len();
         bytes[offset - to.len()..offset].copy_from_slice(to);

@@ -68,23 +68,15 @@ impl ServerDir {
     pub(crate) fn copy(&self, from: &Path, to: &Path) {
         let mut copy_command = self.command(Path::new("cp"));
         copy_command.arg("-R").arg(from).arg(to);
-        assert!(
-            copy_command.status().unwrap().success(),
-            "{from:?} is not copied"
-        );
+        assert!(copy_command.status().unwrap().success(), "{from:?} is not copied");
     }
 
     /// Starts a server that writes its log here.
     pub(crate) fn spawn(&self, mut command: Command) -> ServerProcess {
         let mut log_file = fs::OpenOptions::new();
-        let log_file = log_file
-            .create(true)
-            .append(true)
-            .open(self.path().join("log"));
+        let log_file = log_file.create(true).append(true).open(self.path().join("log"));
         let log_file = log_file.unwrap();
-        command
-            .stdout(log_file.try_clone().unwrap())
-            .stderr(log_file);
+        command.stdout(log_file.try_clone().unwrap()).stderr(log_file);
         ServerProcess(Some(Process::spawn(&mut command)))
     }
 }

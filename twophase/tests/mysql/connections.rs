@@ -57,10 +57,7 @@ pub(crate) async fn payments_use_the_connections_of_those_before() {
     let open_connection_count = server.query_number(connection_count_sql).await;
     // Eight connections for work, eight for outcomes, one that holds the participant's name, and
     // this test's.
-    assert!(
-        open_connection_count <= 8 + 8 + 1 + 1,
-        "{open_connection_count} connections"
-    );
+    assert!(open_connection_count <= 8 + 8 + 1 + 1, "{open_connection_count} connections");
 }
 
 /// The server's machine has lost power and been replaced. Only the first connection needs a timeout

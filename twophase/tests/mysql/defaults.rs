@@ -18,9 +18,7 @@ pub(crate) async fn work_that_waits_for_a_row_commits_whatever_the_defaults() {
         "--completion-type=RELEASE",
     ])
     .await;
-    server
-        .execute_as_root("INSERT INTO bank.t (id) VALUES (1)")
-        .await;
+    server.execute_as_root("INSERT INTO bank.t (id) VALUES (1)").await;
     let mut settings = settings(server.opts());
     settings.connections = 1;
     settings.lock_timeout = Duration::from_secs(60);
@@ -33,23 +31,15 @@ pub(crate) async fn work_that_waits_for_a_row_commits_whatever_the_defaults() {
     let mut lock_holder_connection = server.connection().await;
     for sequence in 1..=3 {
         let lock_row_sql = "BEGIN; UPDATE t SET value = value + 10 WHERE id = 1";
-        lock_holder_connection
-            .query_drop(lock_row_sql)
-            .await
-            .unwrap();
+        lock_holder_connection.query_drop(lock_row_sql).await.unwrap();
         let release_lock = async {
             wait_until("the work waits for the row", async || {
-                let row: Option<(String, u64)> = lock_holder_connection
-                    .query_first(lock_waits_sql)
-                    .await
-                    .unwrap();
+                let row: Option<(String, u64)> =
+                    lock_holder_connection.query_first(lock_waits_sql).await.unwrap();
                 row.filter(|(_, count)| *count > 0)
             })
             .await;
-            lock_holder_connection
-                .query_drop("COMMIT NO RELEASE")
-                .await
-                .unwrap();
+            lock_holder_connection.query_drop("COMMIT NO RELEASE").await.unwrap();
         };
         let (vote, ()) = tokio::join!(participant.prepare(sequence, work), release_lock);
         assert_eq!(vote, YES);
@@ -64,11 +54,7 @@ pub(crate) async fn a_null_in_the_outcome_table_blocks_no_recovery() {
     let create_table_sql = "CREATE TABLE bank.atomic_commit_outcome \
                  (name varchar(128) PRIMARY KEY, decided datetime)";
     server.execute_as_root(create_table_sql).await;
-    let uncached_opts = || {
-        OptsBuilder::from_opts(server.opts())
-            .stmt_cache_size(0)
-            .into()
-    };
+    let uncached_opts = || OptsBuilder::from_opts(server.opts()).stmt_cache_size(0).into();
     let mut participant = Participant::start(uncached_opts()).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, &insert_sql(1)).await, YES);

@@ -76,16 +76,10 @@ pub(crate) async fn a_backup_that_locks_all_tables_delays_outcomes() {
     assert_eq!(participant.found_prepared().await, []);
     assert_eq!(participant.prepare(1, &insert_sql(1)).await, YES);
     let mut backup_connection = server.connection().await;
-    backup_connection
-        .query_drop("FLUSH TABLES WITH READ LOCK")
-        .await
-        .unwrap();
+    backup_connection.query_drop("FLUSH TABLES WITH READ LOCK").await.unwrap();
     participant.resource.tell(commit(1));
     let failure = wait_for_failure(&participant).await;
-    assert!(
-        failure.contains("1205 (HY000): Lock wait timeout"),
-        "{failure}"
-    );
+    assert!(failure.contains("1205 (HY000): Lock wait timeout"), "{failure}");
     assert_eq!(server.prepared_count().await, 1);
     backup_connection.query_drop("UNLOCK TABLES").await.unwrap();
     participant.wait_until_applied(transaction_id(1)).await;
@@ -96,18 +90,13 @@ pub(crate) async fn a_backup_that_locks_all_tables_delays_outcomes() {
 pub(crate) async fn a_commit_waits_for_a_read_only_server() {
     let server = start_server().await;
     server.execute_as_root("CREATE USER clerk@localhost").await;
-    server
-        .execute_as_root("GRANT ALL ON bank.* TO clerk@localhost")
-        .await;
+    server.execute_as_root("GRANT ALL ON bank.* TO clerk@localhost").await;
     server.grant_xa_recover("clerk").await;
     let clerk_options = Opts::from_url(&server.url_as("clerk", "bank")).unwrap();
     let mut participant = Participant::start(clerk_options.clone()).await;
     assert_eq!(participant.found_prepared().await, []);
     for sequence in [1, 2] {
-        assert_eq!(
-            participant.prepare(sequence, &insert_sql(sequence)).await,
-            YES
-        );
+        assert_eq!(participant.prepare(sequence, &insert_sql(sequence)).await, YES);
     }
     server.execute_as_root("SET GLOBAL read_only = 1").await;
     participant.resource.tell(commit(1));
@@ -125,15 +114,9 @@ pub(crate) async fn a_commit_waits_for_a_read_only_server() {
     server.execute_as_root("SET GLOBAL read_only = 0").await;
     let mut done_count = 0;
     while done_count < 2 {
-        done_count += usize::from(matches!(
-            participant.next_request().await,
-            Request::Done { .. }
-        ));
+        done_count += usize::from(matches!(participant.next_request().await, Request::Done { .. }));
     }
-    assert_eq!(
-        server.query("SELECT id FROM t ORDER BY id").await,
-        ["1", "2"]
-    );
+    assert_eq!(server.query("SELECT id FROM t ORDER BY id").await, ["1", "2"]);
 }
 
 /// After a switchover the connections still lead to the old primary, whose administrator could write there.
@@ -144,10 +127,7 @@ pub(crate) async fn an_old_primary_is_noticed_and_not_used() {
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, []);
     for sequence in [1, 2] {
-        assert_eq!(
-            participant.prepare(sequence, &insert_sql(sequence)).await,
-            YES
-        );
+        assert_eq!(participant.prepare(sequence, &insert_sql(sequence)).await, YES);
     }
     participant.apply_outcome(commit(1)).await;
     server.execute_as_root("SET GLOBAL read_only = 1").await;
@@ -175,9 +155,7 @@ async fn start_switchover_pair() -> (Server, Server, PathBuf, Opts) {
 }
 
 async fn switch_over(old_primary: &Server, new_primary: &Server, socket_symlink: &Path) {
-    old_primary
-        .execute_as_root("SET GLOBAL read_only = 1")
-        .await;
+    old_primary.execute_as_root("SET GLOBAL read_only = 1").await;
     std::fs::remove_file(socket_symlink).unwrap();
     symlink(new_primary.socket(), socket_symlink).unwrap();
 }
@@ -196,10 +174,8 @@ pub(crate) async fn payments_without_a_pause_reach_the_new_primary() {
     wait_until("a payment reaches the new primary", async || {
         for _ in 0..20 {
             attempt_count += 1;
-            let (transaction, work) = (
-                transaction_id(attempt_count),
-                insert_sql(attempt_count).into(),
-            );
+            let (transaction, work) =
+                (transaction_id(attempt_count), insert_sql(attempt_count).into());
             let event = Event::Prepare { transaction, work };
             participant.resource.tell(event);
             let vote = loop {
@@ -223,9 +199,8 @@ pub(crate) async fn payments_without_a_pause_reach_the_new_primary() {
     let watch = participant.resource.watch();
     wait_until("nothing is forgotten", async || {
         let present_transactions = new_primary.query("SELECT id FROM t").await;
-        let present_transactions = present_transactions
-            .iter()
-            .map(|id| transaction_id(id.parse().unwrap()));
+        let present_transactions =
+            present_transactions.iter().map(|id| transaction_id(id.parse().unwrap()));
         let unsettled_transactions = watch.unsettled();
         let unsettled_transactions = unsettled_transactions.iter().map(|entry| entry.transaction);
         let accounted_transactions: BTreeSet<_> =
@@ -252,12 +227,8 @@ pub(crate) async fn an_outcome_goes_to_the_new_primary() {
 
     // Create the marker table on the new server, as replication would.
     drop(Participant::start(new_primary.opts()).await);
-    let prepared_rows: Vec<(i64, i64, i64, String)> = old_primary
-        .connection()
-        .await
-        .query("XA RECOVER")
-        .await
-        .unwrap();
+    let prepared_rows: Vec<(i64, i64, i64, String)> =
+        old_primary.connection().await.query("XA RECOVER").await.unwrap();
     let xid = &prepared_rows[0].3;
     let mut replication_connection = new_primary.connection().await;
     for sql in [
@@ -316,10 +287,8 @@ pub(crate) async fn a_restored_dump_is_noticed() {
     }
     wait_until("the second is listed", async || {
         let unsettled_entries = participant.resource.watch().unsettled();
-        let unsettled_entries: Vec<_> = unsettled_entries
-            .iter()
-            .map(|entry| (entry.transaction, entry.why))
-            .collect();
+        let unsettled_entries: Vec<_> =
+            unsettled_entries.iter().map(|entry| (entry.transaction, entry.why)).collect();
         (unsettled_entries == [(transaction_id(2), Discrepancy::Lost)]).then_some(())
     })
     .await;
@@ -337,10 +306,7 @@ pub(crate) async fn a_limit_for_queries_hides_no_commit() {
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, []);
     for sequence in 1..=ROW_LIMIT + 2 {
-        assert_eq!(
-            participant.prepare(sequence, &insert_sql(sequence)).await,
-            YES
-        );
+        assert_eq!(participant.prepare(sequence, &insert_sql(sequence)).await, YES);
         participant.apply_outcome(commit(sequence)).await;
     }
     let initial_checkpoint = participant.resource.checkpoint();
@@ -395,10 +361,7 @@ pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settle
     let mut participant = Participant::start(server.opts()).await;
     assert_eq!(participant.found_prepared().await, []);
     for sequence in [1, 2] {
-        assert_eq!(
-            participant.prepare(sequence, &insert_sql(sequence)).await,
-            YES
-        );
+        assert_eq!(participant.prepare(sequence, &insert_sql(sequence)).await, YES);
     }
     // While the participant runs, its connections hold their prepared transactions.
     drop(participant);
@@ -412,10 +375,7 @@ pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settle
         };
         let finish_sql = format!("XA {verb} '{xid}'");
         wait_until("no connection holds it", async || {
-            operator_connection
-                .query_drop(finish_sql.as_str())
-                .await
-                .ok()
+            operator_connection.query_drop(finish_sql.as_str()).await.ok()
         })
         .await;
     }
@@ -425,9 +385,7 @@ pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settle
     // for.
     for transaction in [transaction_id(1), transaction_id(2)] {
         let redo = Bytes::from_static(b"row");
-        participant
-            .resource
-            .tell(Event::Recovered { transaction, redo });
+        participant.resource.tell(Event::Recovered { transaction, redo });
     }
     for (event, discrepancy, outcome) in [
         (commit(1), Discrepancy::Missing, Outcome::Commit),
@@ -436,15 +394,8 @@ pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settle
         participant.resource.tell(event);
         let unsettled_entry = wait_for_unsettled(&participant).await;
         assert_eq!(unsettled_entry.why, discrepancy);
-        assert!(
-            participant
-                .resource
-                .watch()
-                .settle(unsettled_entry.transaction, outcome)
-        );
-        participant
-            .wait_until_applied(unsettled_entry.transaction)
-            .await;
+        assert!(participant.resource.watch().settle(unsettled_entry.transaction, outcome));
+        participant.wait_until_applied(unsettled_entry.transaction).await;
         assert_eq!(participant.resource.watch().unsettled(), []);
     }
 }
@@ -457,10 +408,7 @@ pub(crate) async fn more_transactions_are_in_doubt_than_there_are_connections() 
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, []);
     for sequence in 1..=6 {
-        assert_eq!(
-            participant.prepare(sequence, &insert_sql(sequence)).await,
-            YES
-        );
+        assert_eq!(participant.prepare(sequence, &insert_sql(sequence)).await, YES);
     }
     assert_eq!(server.prepared_count().await, 6);
     for sequence in 1..=6 {
@@ -473,9 +421,7 @@ pub(crate) async fn more_transactions_are_in_doubt_than_there_are_connections() 
 /// vote and confirmed outcomes both survive `kill -9`.
 pub(crate) async fn a_server_killed_among_transactions_keeps_every_guarantee() {
     let mut server = start_server().await;
-    server
-        .restart_with(&["--log-bin=log", "--sync-binlog=1"])
-        .await;
+    server.restart_with(&["--log-bin=log", "--sync-binlog=1"]).await;
     let mut settings = settings(server.opts());
     // The open transactions are known here, so no survey is needed.
     settings.sweep = Duration::from_secs(3600);
@@ -491,9 +437,7 @@ pub(crate) async fn a_server_killed_among_transactions_keeps_every_guarantee() {
                 last_sequence += 1;
                 let work = insert_sql(last_sequence).into();
                 let transaction = transaction_id(last_sequence);
-                participant
-                    .resource
-                    .tell(Event::Prepare { transaction, work });
+                participant.resource.tell(Event::Prepare { transaction, work });
                 in_flight_count += 1;
             }
             match participant.next_request().await {
@@ -519,10 +463,7 @@ pub(crate) async fn a_server_killed_among_transactions_keeps_every_guarantee() {
     }
     expected_ids.sort_unstable();
     let expected_ids: Vec<_> = expected_ids.iter().map(u64::to_string).collect();
-    assert_eq!(
-        server.query("SELECT id FROM t ORDER BY id").await,
-        expected_ids
-    );
+    assert_eq!(server.query("SELECT id FROM t ORDER BY id").await, expected_ids);
     // A rollback is not forced to disk: the last ones are prepared again, and found at the next start.
     drop(participant);
     let mut participant = Participant::start(server.opts()).await;

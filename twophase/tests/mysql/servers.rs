@@ -18,10 +18,7 @@ pub(crate) fn find_programs() -> Option<(PathBuf, Option<PathBuf>)> {
         let directories = ["/usr/sbin", "/usr/local/mysql/bin"].map(PathBuf::from);
         Some(find_program_dir(&[name], directories)?.join(name))
     };
-    Some((
-        find_program("mariadbd")?,
-        Some(find_program("mariadb-install-db")?),
-    ))
+    Some((find_program("mariadbd")?, Some(find_program("mariadb-install-db")?)))
 }
 
 /// Whether the server is MySQL.
@@ -119,15 +116,10 @@ impl Server {
         if let Some(port) = self.tls_port {
             command.args(["--bind-address=127.0.0.1", "--skip-name-resolve"]);
             command.arg(format!("--port={port}"));
-            for (option, file) in [
-                ("ca", "ca.pem"),
-                ("cert", "server.pem"),
-                ("key", "server.key"),
-            ] {
-                command.arg(format!(
-                    "--ssl-{option}={}",
-                    self.directory.path().join(file).display()
-                ));
+            for (option, file) in [("ca", "ca.pem"), ("cert", "server.pem"), ("key", "server.key")]
+            {
+                command
+                    .arg(format!("--ssl-{option}={}", self.directory.path().join(file).display()));
             }
         } else {
             command.arg("--skip-networking");
@@ -151,10 +143,7 @@ impl Server {
     /// The URL of its database for this role, in the form that the example takes.
     pub(crate) fn url_as(&self, role: &str, database: &str) -> String {
         let socket = self.socket();
-        format!(
-            "mysql://{role}@localhost/{database}?socket={}",
-            socket.display()
-        )
+        format!("mysql://{role}@localhost/{database}?socket={}", socket.display())
     }
 
     pub(crate) fn opts(&self) -> Opts {

@@ -18,10 +18,7 @@ use twophase::mysql::{Mysql, MysqlError};
 pub(crate) async fn an_unsafe_server_is_rejected_by_its_setting() {
     let mut server = start_server().await;
     for (options, setting) in [
-        (
-            &["--innodb-flush-log-at-trx-commit=2"][..],
-            "innodb_flush_log_at_trx_commit = 2",
-        ),
+        (&["--innodb-flush-log-at-trx-commit=2"][..], "innodb_flush_log_at_trx_commit = 2"),
         (&["--log-bin=log", "--sync-binlog=0"], "sync_binlog = 0"),
     ] {
         server.restart_with(options).await;
@@ -29,27 +26,15 @@ pub(crate) async fn an_unsafe_server_is_rejected_by_its_setting() {
         let message = rejection.map(drop).unwrap_err().to_string();
         assert!(message.contains(setting), "{message}");
     }
-    server
-        .restart_with(&["--log-bin=log", "--sync-binlog=1"])
-        .await;
-    server
-        .execute_as_root("CREATE TABLE bank.log (id int) ENGINE = MyISAM")
-        .await;
+    server.restart_with(&["--log-bin=log", "--sync-binlog=1"]).await;
+    server.execute_as_root("CREATE TABLE bank.log (id int) ENGINE = MyISAM").await;
     let rejection = Mysql::start(settings(server.opts()), SqlWork).await;
     let rejection = rejection.map(drop).unwrap_err();
     let is_table_reported =
         matches!(&rejection, MysqlError::NotTransactional(tables) if tables == "log");
     assert!(is_table_reported, "{rejection}");
-    server
-        .execute_as_root("ALTER TABLE bank.log ENGINE = InnoDB")
-        .await;
-    assert_eq!(
-        Participant::start(server.opts())
-            .await
-            .found_prepared()
-            .await,
-        []
-    );
+    server.execute_as_root("ALTER TABLE bank.log ENGINE = InnoDB").await;
+    assert_eq!(Participant::start(server.opts()).await.found_prepared().await, []);
 }
 
 /// The table is created while the participant is running.
@@ -80,20 +65,14 @@ pub(crate) async fn a_table_without_transactions_stops_new_work() {
         }
     });
     let rejection = rejection.await;
-    assert!(
-        rejection.contains("engine is not transactional: log"),
-        "{rejection}"
-    );
+    assert!(rejection.contains("engine is not transactional: log"), "{rejection}");
     // A prepared transaction is not kept waiting, not even by a restart.
     drop(participant);
     let mut participant = Participant::start_with(settings).await;
     assert_eq!(participant.found_prepared().await, [transaction_id(1)]);
     sequence += 1;
     let rejection = rejection_reason(participant.prepare(sequence, &insert_sql(sequence)).await);
-    assert!(
-        rejection.contains("engine is not transactional: log"),
-        "{rejection}"
-    );
+    assert!(rejection.contains("engine is not transactional: log"), "{rejection}");
     participant.apply_outcome(commit(1)).await;
     server.execute_as_root("DROP TABLE bank.log").await;
     wait_until("there is new work", async || {
@@ -142,17 +121,11 @@ pub(crate) async fn a_role_is_told_its_missing_privileges() {
     }
     server.grant_xa_recover("clerk").await;
     let rejection = Mysql::start(settings(clerk_options.clone()), SqlWork).await;
-    let Err(MysqlError::NoMarkers {
-        why: server_message,
-        make: create_table_sql,
-    }) = rejection
+    let Err(MysqlError::NoMarkers { why: server_message, make: create_table_sql }) = rejection
     else {
         panic!("{rejection:?}");
     };
-    assert!(
-        server_message.starts_with("1142 (42000): "),
-        "{server_message}"
-    );
+    assert!(server_message.starts_with("1142 (42000): "), "{server_message}");
     let mut admin_connection = server.connection().await;
     admin_connection.query_drop(create_table_sql).await.unwrap();
 
@@ -163,10 +136,7 @@ pub(crate) async fn a_role_is_told_its_missing_privileges() {
     assert_eq!(server.query_number("SELECT count(*) FROM t").await, 1);
     let opts_without_database = Opts::from_url(&server.url_as("root", "")).unwrap();
     let rejection = Mysql::start(settings(opts_without_database), SqlWork).await;
-    assert!(
-        matches!(rejection, Err(MysqlError::NoDatabase)),
-        "{rejection:?}"
-    );
+    assert!(matches!(rejection, Err(MysqlError::NoDatabase)), "{rejection:?}");
 }
 
 /// A restarted participant first reports its prepared transactions, leaves those of others alone,
@@ -174,21 +144,13 @@ pub(crate) async fn a_role_is_told_its_missing_privileges() {
 pub(crate) async fn a_start_reports_its_prepared_transactions_and_leaves_others_alone() {
     let mut server = start_server().await;
     let mut other_connection = server.connection().await;
-    for sql in [
-        "XA START 'x'",
-        &insert_sql(9),
-        "XA END 'x'",
-        "XA PREPARE 'x'",
-    ] {
+    for sql in ["XA START 'x'", &insert_sql(9), "XA END 'x'", "XA PREPARE 'x'"] {
         other_connection.query_drop(sql).await.unwrap();
     }
     let mut participant = Participant::start(server.opts()).await;
     assert_eq!(participant.found_prepared().await, []);
     for sequence in [1, 2, 3] {
-        assert_eq!(
-            participant.prepare(sequence, &insert_sql(sequence)).await,
-            YES
-        );
+        assert_eq!(participant.prepare(sequence, &insert_sql(sequence)).await, YES);
     }
     drop(participant);
     server.kill();
@@ -197,17 +159,12 @@ pub(crate) async fn a_start_reports_its_prepared_transactions_and_leaves_others_
     let mut participant = Participant::start(server.opts()).await;
     let mut prepared_transactions = participant.found_prepared().await;
     prepared_transactions.sort_unstable();
-    assert_eq!(
-        prepared_transactions,
-        [transaction_id(1), transaction_id(2), transaction_id(3)]
-    );
+    assert_eq!(prepared_transactions, [transaction_id(1), transaction_id(2), transaction_id(3)]);
     participant.apply_outcome(commit(1)).await;
     participant.apply_outcome(abort(2)).await;
     let prepared_transactions = participant.resource.watch().prepared().await.unwrap();
-    let prepared_transactions: Vec<_> = prepared_transactions
-        .iter()
-        .map(|entry| entry.transaction)
-        .collect();
+    let prepared_transactions: Vec<_> =
+        prepared_transactions.iter().map(|entry| entry.transaction).collect();
     assert_eq!(prepared_transactions, [transaction_id(3)]);
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
     assert_eq!(server.prepared_count().await, 2);
@@ -216,10 +173,7 @@ pub(crate) async fn a_start_reports_its_prepared_transactions_and_leaves_others_
     participant.resource.tell(commit(3));
     server.restart().await;
     participant.wait_until_applied(transaction_id(3)).await;
-    assert_eq!(
-        server.query("SELECT id FROM t ORDER BY 1").await,
-        ["1", "3"]
-    );
+    assert_eq!(server.query("SELECT id FROM t ORDER BY 1").await, ["1", "3"]);
 }
 
 /// A replica that was never used before its promotion gets its table at that point.
@@ -239,10 +193,8 @@ pub(crate) async fn two_participants_share_a_database() {
     let server = start_server().await;
     let mut second_settings = settings(server.opts());
     second_settings.participant = NodeId(3);
-    let mut participants = [
-        Participant::start(server.opts()).await,
-        Participant::start_with(second_settings).await,
-    ];
+    let mut participants =
+        [Participant::start(server.opts()).await, Participant::start_with(second_settings).await];
     for (participant, row_id) in participants.iter_mut().zip([1, 2]) {
         assert_eq!(participant.found_prepared().await, []);
         assert_eq!(participant.prepare(1, &insert_sql(row_id)).await, YES);
@@ -250,10 +202,7 @@ pub(crate) async fn two_participants_share_a_database() {
     for participant in &mut participants {
         participant.apply_outcome(commit(1)).await;
     }
-    assert_eq!(
-        server.query("SELECT id FROM t ORDER BY id").await,
-        ["1", "2"]
-    );
+    assert_eq!(server.query("SELECT id FROM t ORDER BY id").await, ["1", "2"]);
 }
 
 /// Two processes of one node: the second does not end the first one's prepared transactions while
@@ -265,10 +214,7 @@ pub(crate) async fn a_participant_touches_nothing_while_another_has_its_name() {
     settings.sweep = Duration::from_millis(50);
     let mut second_participant = Participant::start_with(settings).await;
     assert_eq!(
-        (
-            first_participant.found_prepared().await,
-            second_participant.found_prepared().await
-        ),
+        (first_participant.found_prepared().await, second_participant.found_prepared().await),
         (vec![], vec![])
     );
     assert_eq!(first_participant.prepare(1, &insert_sql(1)).await, YES);
@@ -277,10 +223,7 @@ pub(crate) async fn a_participant_touches_nothing_while_another_has_its_name() {
     assert!(second_participant.is_silent().await);
     // The second participant takes over the name, as it would after a restart.
     drop(first_participant);
-    assert_eq!(
-        second_participant.found_prepared().await,
-        [transaction_id(1)]
-    );
+    assert_eq!(second_participant.found_prepared().await, [transaction_id(1)]);
     second_participant.apply_outcome(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
 }

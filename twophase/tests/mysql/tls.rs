@@ -11,9 +11,7 @@ use twophase::mysql;
 
 pub(crate) async fn each_ssl_mode_verifies_what_it_promises() {
     let (mut server, port) = Server::with_tls().await;
-    server
-        .execute_as_root("CREATE TABLE bank.t (id int PRIMARY KEY)")
-        .await;
+    server.execute_as_root("CREATE TABLE bank.t (id int PRIMARY KEY)").await;
     let dir = server.socket().parent().unwrap().display().to_string();
     let url = |host: &str, query: &str| {
         let query = query.replace("DIR", &dir);
@@ -45,31 +43,17 @@ pub(crate) async fn each_ssl_mode_verifies_what_it_promises() {
         connect(host, query).await.expect(query);
     }
     for (host, query, expected_error) in [
-        (
-            uncertified_host,
-            verify_identity_query,
-            "not valid for name",
-        ),
+        (uncertified_host, verify_identity_query, "not valid for name"),
         (certified_host, "ssl-mode=VERIFY_IDENTITY", "UnknownIssuer"),
         (certified_host, "ssl-ca=DIR/other-ca.pem", "UnknownIssuer"),
-        (
-            certified_host,
-            "ssl-mode=REQUIRED&ssl-ca=DIR/other-ca.pem",
-            "UnknownIssuer",
-        ),
+        (certified_host, "ssl-mode=REQUIRED&ssl-ca=DIR/other-ca.pem", "UnknownIssuer"),
         (certified_host, "ssl-mode=DISABLED", "Access denied"),
     ] {
         let message = connect(host, query).await.expect_err(query).to_string();
         assert!(message.contains(expected_error), "{query}: {message}");
     }
-    server
-        .execute_as_root("ALTER USER bank@'127.0.0.1' REQUIRE X509")
-        .await;
-    assert!(
-        connect(certified_host, verify_identity_query)
-            .await
-            .is_err()
-    );
+    server.execute_as_root("ALTER USER bank@'127.0.0.1' REQUIRE X509").await;
+    assert!(connect(certified_host, verify_identity_query).await.is_err());
     let mutual_tls_query =
         format!("{verify_identity_query}&ssl-cert=DIR/client.pem&ssl-key=DIR/client.key");
     connect(certified_host, &mutual_tls_query).await.unwrap();
@@ -82,17 +66,11 @@ pub(crate) async fn each_ssl_mode_verifies_what_it_promises() {
     certificates::self_sign(dir.as_ref(), |_| {});
     server.restart_with(&[]).await;
     let self_signed_error = connect_error("ssl-ca=DIR/server.pem").await;
-    assert!(
-        self_signed_error.contains("CA:FALSE"),
-        "{self_signed_error}"
-    );
+    assert!(self_signed_error.contains("CA:FALSE"), "{self_signed_error}");
     certificates::use_version_1(dir.as_ref());
     server.restart_with(&[]).await;
     for query in ["ssl-mode=REQUIRED", &mutual_tls_query] {
         let version_1_error = connect_error(query).await;
-        assert!(
-            version_1_error.contains("X.509 version 3"),
-            "{version_1_error}"
-        );
+        assert!(version_1_error.contains("X.509 version 3"), "{version_1_error}");
     }
 }

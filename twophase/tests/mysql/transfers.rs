@@ -17,8 +17,7 @@ pub(crate) async fn a_payment_commits_over_tls() {
     let bank = Bank::open(payer, payee);
     let payment = tokio::task::spawn_blocking(bank.payment_job("rent", 250));
     payment.await.unwrap();
-    bank.assert_payments(&[("rent".to_owned(), 250)].into())
-        .await;
+    bank.assert_payments(&[("rent".to_owned(), 250)].into()).await;
 }
 
 pub(crate) async fn another_amount_under_the_same_name_is_rejected() {
@@ -27,8 +26,7 @@ pub(crate) async fn another_amount_under_the_same_name_is_rejected() {
 
 pub(crate) async fn a_payment_survives_kill_9_at_every_step() {
     let bank = start_bank().await;
-    bank.assert_survives_kill_9_at_every_step(&[PAYER, PAYEE])
-        .await;
+    bank.assert_survives_kill_9_at_every_step(&[PAYER, PAYEE]).await;
 }
 
 pub(crate) async fn payments_are_conserved_with_a_kill_in_every_tenth_payment() {

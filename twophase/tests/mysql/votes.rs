@@ -24,10 +24,8 @@ pub(crate) async fn work_is_voted_as_it_ends() {
 
     assert_eq!(participant.prepare(1, &insert_sql(1)).await, YES);
     let prepared_transactions = participant.resource.watch().prepared().await.unwrap();
-    let prepared_transactions: Vec<_> = prepared_transactions
-        .iter()
-        .map(|entry| entry.transaction)
-        .collect();
+    let prepared_transactions: Vec<_> =
+        prepared_transactions.iter().map(|entry| entry.transaction).collect();
     assert_eq!(prepared_transactions, [transaction_id(1)]);
     participant.apply_outcome(commit(1)).await;
     participant.apply_outcome(commit(1)).await;
@@ -39,30 +37,18 @@ pub(crate) async fn work_is_voted_as_it_ends() {
     assert_eq!(participant.prepare(3, "SELECT * FROM t").await, YES);
     participant.apply_outcome(commit(3)).await;
     let duplicate_reason = rejection_reason(participant.prepare(4, &insert_sql(1)).await);
-    assert!(
-        duplicate_reason.starts_with("1062 (23000): Duplicate entry"),
-        "{duplicate_reason}"
-    );
+    assert!(duplicate_reason.starts_with("1062 (23000): Duplicate entry"), "{duplicate_reason}");
     for implicit_commit_sql in ["COMMIT", "CREATE TABLE s (id int)", "TRUNCATE t", "BEGIN"] {
         let work = format!("{}; {implicit_commit_sql}", insert_sql(5));
         let reason = rejection_reason(participant.prepare(5, &work).await);
-        assert!(
-            reason.starts_with("1399 (XAE07): "),
-            "{implicit_commit_sql}: {reason}"
-        );
+        assert!(reason.starts_with("1399 (XAE07): "), "{implicit_commit_sql}: {reason}");
     }
-    assert_eq!(
-        rejection_reason(participant.prepare(6, "panic").await),
-        "the work panicked"
-    );
+    assert_eq!(rejection_reason(participant.prepare(6, "panic").await), "the work panicked");
     // Never prepared: there is nothing to wait for.
     participant.apply_outcome(abort(7)).await;
     assert_eq!(participant.prepare(8, &insert_sql(8)).await, YES);
     participant.apply_outcome(commit(8)).await;
-    assert_eq!(
-        server.query("SELECT id FROM t ORDER BY id").await,
-        ["1", "8"]
-    );
+    assert_eq!(server.query("SELECT id FROM t ORDER BY id").await, ["1", "8"]);
     assert_eq!(server.prepared_count().await, 0);
 }
 
@@ -84,10 +70,7 @@ pub(crate) async fn work_leaves_nothing_behind() {
         false => format!("{dirty_session_sql}; CREATE TEMPORARY TABLE bank.t (id int, value int)"),
     };
     // Test both read-only work and work that changes a row.
-    assert_eq!(
-        participant.prepare(1, &dirty_session_sql).await,
-        Vote::ReadOnly
-    );
+    assert_eq!(participant.prepare(1, &dirty_session_sql).await, Vote::ReadOnly);
     let check_clean_session_sql = "INSERT INTO t (id, value) \
                   SELECT 1, @left IS NULL AND @@sql_mode <> '' AND @@innodb_lock_wait_timeout = 1 \
                   AND IS_FREE_LOCK('l')";
@@ -106,16 +89,11 @@ pub(crate) async fn work_leaves_nothing_behind() {
 /// Below SERIALIZABLE, the server releases the locks of rows that were only read at `XA PREPARE`.
 pub(crate) async fn rows_that_were_read_stay_locked_until_the_outcome() {
     let server = start_server().await;
-    server
-        .execute_as_root("INSERT INTO bank.t (id) VALUES (1), (2)")
-        .await;
+    server.execute_as_root("INSERT INTO bank.t (id) VALUES (1), (2)").await;
     let mut participant = Participant::start(server.opts()).await;
     assert_eq!(participant.found_prepared().await, []);
     let mut other_connection = server.connection().await;
-    other_connection
-        .query_drop("SET innodb_lock_wait_timeout = 1")
-        .await
-        .unwrap();
+    other_connection.query_drop("SET innodb_lock_wait_timeout = 1").await.unwrap();
     // This also applies to read-only work, such as a total over several databases.
     for (sequence, work) in (1..).zip([
         "SELECT value FROM t WHERE id = 1; UPDATE t SET value = 1 WHERE id = 2",
@@ -132,9 +110,7 @@ pub(crate) async fn rows_that_were_read_stay_locked_until_the_outcome() {
 /// Work that has written is not mistaken for read-only work.
 pub(crate) async fn written_rows_are_counted_in_every_sql_mode() {
     let mut server = start_server().await;
-    server
-        .restart_with(&["--sql-mode=NO_BACKSLASH_ESCAPES"])
-        .await;
+    server.restart_with(&["--sql-mode=NO_BACKSLASH_ESCAPES"]).await;
     let mut settings = settings(server.opts());
     settings.isolation = Isolation::RepeatableRead;
     let mut participant = Participant::start_with(settings).await;
@@ -149,9 +125,7 @@ pub(crate) async fn written_rows_are_counted_in_every_sql_mode() {
 /// A reset gives a connection the character set of the server.
 pub(crate) async fn text_arrives_unchanged_on_a_used_connection() {
     let mut server = start_server().await;
-    server
-        .restart_with(&["--character-set-server=latin1"])
-        .await;
+    server.restart_with(&["--character-set-server=latin1"]).await;
     let create_table_sql =
         "CREATE TABLE bank.name (id int PRIMARY KEY, name text CHARACTER SET utf8mb4)";
     server.execute_as_root(create_table_sql).await;
@@ -171,9 +145,7 @@ pub(crate) async fn text_arrives_unchanged_on_a_used_connection() {
 /// The client library runs `init` on new connections alone, and resets a connection after each transaction.
 pub(crate) async fn settings_of_the_address_hold_for_every_transaction() {
     let server = start_server().await;
-    server
-        .execute_as_root("CREATE TABLE bank.zone (zone text)")
-        .await;
+    server.execute_as_root("CREATE TABLE bank.zone (zone text)").await;
     let set_zone_sql = vec!["SET time_zone = '+05:00'"];
     let opts = || OptsBuilder::from_opts(server.opts());
     let after_connect_opts = opts().after_connect(|connection| {
@@ -201,11 +173,7 @@ pub(crate) async fn settings_of_the_address_hold_for_every_transaction() {
 pub(crate) async fn a_lost_response_to_prepare_is_looked_up() {
     let server = start_server().await;
     for reaches_server in [true, false] {
-        let fault = if reaches_server {
-            Fault::DropResponse
-        } else {
-            Fault::DropRequest
-        };
+        let fault = if reaches_server { Fault::DropResponse } else { Fault::DropRequest };
         let mut participant = Participant::start(via_proxy(fault, &server)).await;
         participant.found_prepared().await;
         let sequence = u64::from(reaches_server) + 1;
@@ -222,19 +190,12 @@ pub(crate) async fn a_lost_response_to_prepare_is_looked_up() {
 /// Work that is no longer needed is stopped in the server, and its locks are released.
 pub(crate) async fn work_that_is_given_up_is_stopped() {
     let server = start_server().await;
-    server
-        .execute_as_root("INSERT INTO bank.t (id) VALUES (1)")
-        .await;
+    server.execute_as_root("INSERT INTO bank.t (id) VALUES (1)").await;
     let mut participant = Participant::start(server.opts()).await;
     assert_eq!(participant.found_prepared().await, []);
     let update_sql = "UPDATE t SET value = 1 WHERE id = 1";
-    let (transaction, work) = (
-        transaction_id(1),
-        format!("{update_sql}; SELECT SLEEP(9)").into(),
-    );
-    participant
-        .resource
-        .tell(Event::Prepare { transaction, work });
+    let (transaction, work) = (transaction_id(1), format!("{update_sql}; SELECT SLEEP(9)").into());
+    participant.resource.tell(Event::Prepare { transaction, work });
     let sleeping_count_sql =
         "SELECT count(*) FROM information_schema.processlist WHERE state = 'User sleep'";
     while server.query_number(sleeping_count_sql).await == 0 {
@@ -253,9 +214,7 @@ pub(crate) async fn work_that_is_given_up_is_stopped() {
 /// The server rolls back the whole transaction. Work that continues afterwards changes nothing.
 pub(crate) async fn a_deadlock_is_a_no_even_if_the_work_hides_it() {
     let server = start_server().await;
-    server
-        .execute_as_root("INSERT INTO bank.t (id) VALUES (1), (2)")
-        .await;
+    server.execute_as_root("INSERT INTO bank.t (id) VALUES (1), (2)").await;
     let mut settings = settings(server.opts());
     // Only the deadlock ends its wait.
     settings.lock_timeout = Duration::from_secs(60);
@@ -270,12 +229,7 @@ pub(crate) async fn a_deadlock_is_a_no_even_if_the_work_hides_it() {
     other_connection.query_drop(bulk_insert_sql).await.unwrap();
     let update_sql = |id| format!("UPDATE t SET value = 1 WHERE id = {id}");
     other_connection.query_drop(update_sql(2)).await.unwrap();
-    let work = format!(
-        "hides its errors: {}; {}; {}",
-        update_sql(1),
-        update_sql(2),
-        insert_sql(3)
-    );
+    let work = format!("hides its errors: {}; {}; {}", update_sql(1), update_sql(2), insert_sql(3));
     // Avoid innodb_trx: the server refreshes that table only when no client has read it for 0.1 s.
     let lock_waits_sql = "SELECT variable_value FROM /*M! information_schema.global_status */ \
                  /*!80000 performance_schema.global_status */ \

@@ -17,9 +17,7 @@ pub(crate) async fn fsync_off_stops_a_start_and_new_work() {
     let mut participant = Participant::start(server.config()).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
-    server
-        .execute_and_reload("ALTER SYSTEM SET fsync = off")
-        .await;
+    server.execute_and_reload("ALTER SYSTEM SET fsync = off").await;
     let mut sequence = 1;
     let reason = wait_until("new work is rejected", async || {
         sequence += 1;
@@ -95,9 +93,7 @@ pub(crate) async fn logins_with_a_default_role_survive_lost_connections_and_a_ro
 
     // Aborting running work terminates its backend.
     let (transaction, work) = (transaction_id(2), "SELECT pg_sleep(1000)".into());
-    participant
-        .resource
-        .tell(Event::Prepare { transaction, work });
+    participant.resource.tell(Event::Prepare { transaction, work });
     let sleeping_count_sql = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
     let has_sleeping_count =
         async |count| (server.query_number(sleeping_count_sql).await == count).then_some(());

@@ -166,10 +166,7 @@ pub(crate) async fn of_several_servers_the_primary_is_used() {
         let read_only_sql = "ALTER DATABASE postgres SET default_transaction_read_only = on";
         pair.query(read_only_sql).await;
         let mut participant = Participant::start(config.clone()).await;
-        assert_eq!(
-            participant.found_prepared().await,
-            [transaction_id(1), transaction_id(2)]
-        );
+        assert_eq!(participant.found_prepared().await, [transaction_id(1), transaction_id(2)]);
         participant.apply_outcome(commit(1)).await;
         drop(participant);
         pair.primary.kill();
@@ -193,11 +190,7 @@ pub(crate) async fn a_primary_that_connects_slowly_is_waited_for() {
     // With two servers, the second is tried after a quarter of this timeout.
     let statement_timeout = Duration::from_secs(12);
     let server_path = pair.primary.socket_dir().join(socket_name);
-    proxy::start_delayed(
-        &slow_proxy_dir.join(socket_name),
-        server_path,
-        statement_timeout / 3,
-    );
+    proxy::start_delayed(&slow_proxy_dir.join(socket_name), server_path, statement_timeout / 3);
     let get_vote = async |cluster: ClusterId, config: Config| {
         let mut settings = Settings::new(config, cluster);
         settings.statement_timeout = statement_timeout;
@@ -216,11 +209,8 @@ pub(crate) async fn a_primary_that_connects_slowly_is_waited_for() {
 /// The old primary restarts before an administrator has made it a standby of the new one, and the
 /// connection string lists it first.
 pub(crate) async fn an_old_primary_that_comes_back_is_not_used() {
-    let ServerPair {
-        primary: mut old_primary,
-        standby: mut new_primary,
-        ..
-    } = ServerPair::start(false).await;
+    let ServerPair { primary: mut old_primary, standby: mut new_primary, .. } =
+        ServerPair::start(false).await;
     old_primary.query("CREATE TABLE t (id int)").await;
     let count_sql = "SELECT count(*) FROM t";
     let mut settings = Settings::new(
@@ -251,9 +241,7 @@ pub(crate) async fn an_old_primary_that_comes_back_is_not_used() {
                WHERE backend_type = 'client backend' AND application_name = '' AND pid <> pg_backend_pid()";
     assert!(new_primary.query_number(terminate_sql).await > 0);
     let commit_future = timeout(TIMEOUT, participant.apply_outcome(commit(2)));
-    commit_future
-        .await
-        .expect("it is committed where it is prepared");
+    commit_future.await.expect("it is committed where it is prepared");
     new_primary.query_number(terminate_sql).await;
     assert_eq!(participant.prepare(3, INSERT).await, YES);
     participant.apply_outcome(commit(3)).await;
@@ -282,10 +270,7 @@ pub(crate) async fn an_old_primary_that_comes_back_is_not_used() {
     participant.apply_outcome(commit(4)).await;
     assert_eq!(watch.unsettled(), []);
     assert_eq!(
-        [
-            new_primary.query_number(count_sql).await,
-            old_primary.query_number(count_sql).await
-        ],
+        [new_primary.query_number(count_sql).await, old_primary.query_number(count_sql).await],
         [4, 1]
     );
 }
@@ -298,8 +283,7 @@ pub(crate) async fn a_warning_of_something_else_delays_no_commit() {
                 $$ BEGIN RAISE WARNING 'must be vacuumed'; \
                 RETURN pg_catalog.pg_logical_emit_message($1, $2, $3); END $$";
     pair.query(warning_function_sql).await;
-    pair.query("ALTER ROLE bank SET search_path = public, pg_catalog")
-        .await;
+    pair.query("ALTER ROLE bank SET search_path = public, pg_catalog").await;
     let mut participant = Participant::start(pair.primary.config()).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
@@ -370,10 +354,8 @@ async fn assert_starts_with_one_unresponsive_host(backlog: u32) {
 fn start_stallable_proxy(server: &Server) -> (watch::Sender<()>, Settings) {
     let (proxy_dir, socket_name) = (server.socket_dir().join("link"), ".s.PGSQL.5432");
     std::fs::create_dir(&proxy_dir).unwrap();
-    let stall_tx = proxy::start_stallable(
-        &proxy_dir.join(socket_name),
-        server.socket_dir().join(socket_name),
-    );
+    let stall_tx =
+        proxy::start_stallable(&proxy_dir.join(socket_name), server.socket_dir().join(socket_name));
     let settings = Settings::new(server.config_at(&proxy_dir), ClusterId(7));
     (stall_tx, settings)
 }
@@ -452,10 +434,7 @@ pub(crate) async fn one_silent_connection_stands_for_all_idle_ones() {
 
 /// Makes `PAYMENTS` payments, 60 by default, and injects a fault at every tenth.
 pub(crate) async fn fail_overs_lose_nothing_that_is_not_listed() {
-    let mut bank = Bank::open(
-        ServerPair::start(true).await,
-        ServerPair::start(false).await,
-    );
+    let mut bank = Bank::open(ServerPair::start(true).await, ServerPair::start(false).await);
     let mut payments = Payments::default();
     let (mut payment_names, mut fault_counts) = (BTreeMap::new(), BTreeMap::new());
     while let Some((name, receipt)) = payments.next(&bank).await {
@@ -467,16 +446,11 @@ pub(crate) async fn fail_overs_lose_nothing_that_is_not_listed() {
                 ..100 => [8, 18, 0, 1, 3, 4][round % 6],
                 _ => round,
             };
-            *fault_counts
-                .entry(bank.inject_fault(fault_number).await)
-                .or_insert(0) += 1;
+            *fault_counts.entry(bank.inject_fault(fault_number).await).or_insert(0) += 1;
         }
     }
     let [payer_payments, payee_payments] = bank.settled_payments().await;
-    assert_eq!(
-        payer_payments, payments.started,
-        "a synchronous standby has everything"
-    );
+    assert_eq!(payer_payments, payments.started, "a synchronous standby has everything");
     let mut lost_payments = payments.started;
     lost_payments.retain(|name, amount| payee_payments.get(name) != Some(amount));
     let in_doubt_transactions = wait_until(&format!("{lost_payments:?} are listed"), async || {
@@ -484,14 +458,10 @@ pub(crate) async fn fail_overs_lose_nothing_that_is_not_listed() {
             .filter(|transactions| transactions.len() == lost_payments.len())
     })
     .await;
-    for name in in_doubt_transactions
-        .iter()
-        .filter_map(|transaction| payment_names.get(transaction))
+    for name in
+        in_doubt_transactions.iter().filter_map(|transaction| payment_names.get(transaction))
     {
-        assert!(
-            lost_payments.contains_key(name),
-            "{name} is listed, and is there"
-        );
+        assert!(lost_payments.contains_key(name), "{name} is listed, and is there");
     }
     assert_eq!(bank.in_doubt_transactions(PAYER), BTreeSet::new());
     println!(

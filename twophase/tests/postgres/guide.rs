@@ -14,9 +14,7 @@ use twophase::{
 
 pub(crate) async fn participants_of_a_cluster_directory_commit_all_or_nothing() {
     let server = Server::start(8).await;
-    server
-        .query("CREATE TABLE t (id int PRIMARY KEY CHECK (id > 0))")
-        .await;
+    server.query("CREATE TABLE t (id int PRIMARY KEY CHECK (id > 0))").await;
     let temp_dir = tempfile::tempdir().unwrap();
     let cluster_dir =
         ClusterDir::open_or_create(&temp_dir.path().join("bank"), &free_addresses(3)).unwrap();
@@ -24,19 +22,12 @@ pub(crate) async fn participants_of_a_cluster_directory_commit_all_or_nothing() 
         cluster_dir.start_participant::<TwoPhase, _>(NodeId(1), NoResource::default());
     let mut nodes = vec![coordinator.await.unwrap()];
     for node in [NodeId(2), NodeId(3)] {
-        let cluster_id = cluster_dir
-            .identity(Role::Node(node))
-            .unwrap()
-            .name()
-            .cluster;
+        let cluster_id = cluster_dir.identity(Role::Node(node)).unwrap().name().cluster;
         let (database, tls) = postgres::parse(&server.address()).unwrap();
         let resource_future =
             Postgres::start_as_with(node, Settings::new(database, cluster_id), SqlWork, tls);
         nodes.push(
-            cluster_dir
-                .start_participant(node, resource_future.await.unwrap())
-                .await
-                .unwrap(),
+            cluster_dir.start_participant(node, resource_future.await.unwrap()).await.unwrap(),
         );
     }
     let transaction_client = cluster_dir.client().unwrap().transactions(NodeId(1));
@@ -47,16 +38,10 @@ pub(crate) async fn participants_of_a_cluster_directory_commit_all_or_nothing() 
     // Attempts time out until the nodes have connected.
     wait_until("a transaction commits", async || insert([1, 2]).await.ok()).await;
     let result = insert([3, -4]).await;
-    assert!(
-        matches!(result, Err(TransactionError::Aborted { .. })),
-        "{result:?}"
-    );
+    assert!(matches!(result, Err(TransactionError::Aborted { .. })), "{result:?}");
     wait_until("the outcomes are applied", async || {
         (server.prepared_count().await == 0).then_some(())
     })
     .await;
-    assert_eq!(
-        server.query("SELECT id FROM t ORDER BY id").await,
-        ["1", "2"]
-    );
+    assert_eq!(server.query("SELECT id FROM t ORDER BY id").await, ["1", "2"]);
 }

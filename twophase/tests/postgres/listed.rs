@@ -22,9 +22,7 @@ const INSERT: &str = "INSERT INTO t VALUES (1)";
 
 fn discrepancies(participant: &Participant) -> Vec<(Transaction, Discrepancy)> {
     let unsettled_entries = participant.resource.watch().unsettled();
-    let unsettled_entries = unsettled_entries
-        .iter()
-        .map(|entry| (entry.transaction, entry.why));
+    let unsettled_entries = unsettled_entries.iter().map(|entry| (entry.transaction, entry.why));
     unsettled_entries.collect()
 }
 
@@ -35,18 +33,13 @@ async fn wait_for_survey(server: &Server, participant: &mut Participant, sequenc
         "SET ROLE app; BEGIN; INSERT INTO t VALUES (9); PREPARE TRANSACTION '{transaction_name}'"
     );
     server.query(&prepare_sql).await;
-    assert_eq!(
-        participant.found_prepared().await,
-        [transaction_id(sequence)]
-    );
+    assert_eq!(participant.found_prepared().await, [transaction_id(sequence)]);
     participant.apply_outcome(abort(sequence)).await;
 }
 
 pub(crate) async fn server_with_role() -> Server {
     let server = Server::start(8).await;
-    server
-        .query("CREATE ROLE app LOGIN; CREATE TABLE t (id int); GRANT ALL ON t TO app")
-        .await;
+    server.query("CREATE ROLE app LOGIN; CREATE TABLE t (id int); GRANT ALL ON t TO app").await;
     server
 }
 
@@ -61,11 +54,7 @@ fn settings(server: &Server, role: &str) -> Settings {
 /// A checkpoint as earlier versions have written it.
 #[derive(Debug)]
 enum LegacyCheckpoint {
-    Commits {
-        history: String,
-        order: Vec<Transaction>,
-        forgotten: Vec<Transaction>,
-    },
+    Commits { history: String, order: Vec<Transaction>, forgotten: Vec<Transaction> },
 }
 
 codec! {
@@ -107,15 +96,11 @@ pub(crate) async fn a_lost_commit_stays_listed_while_thousands_are_committed() {
         let legacy_checkpoint = LegacyCheckpoint::Commits {
             // The history of a different server.
             history: format!("9{}", checkpointed_history(&mut participant)),
-            order: (lost_sequence..=last_sequence)
-                .map(transaction_id)
-                .collect(),
+            order: (lost_sequence..=last_sequence).map(transaction_id).collect(),
             forgotten,
         };
-        let insert_markers_sql = format!(
-            "{INSERT_MARKERS_SQL}({}, {last_sequence}) n",
-            lost_sequence + 1
-        );
+        let insert_markers_sql =
+            format!("{INSERT_MARKERS_SQL}({}, {last_sequence}) n", lost_sequence + 1);
         server.query(&insert_markers_sql).await;
         participant.resource.restore(encode(&legacy_checkpoint));
         let expected = [(transaction_id(lost_sequence), discrepancy)];
@@ -135,14 +120,8 @@ pub(crate) async fn a_lost_commit_stays_listed_while_thousands_are_committed() {
         participant.resource.restore(checkpoint);
         wait_for_survey(&server, &mut participant, 90_001).await;
         assert_eq!(discrepancies(&participant), expected);
-        assert!(
-            participant
-                .resource
-                .settle(transaction_id(lost_sequence), Outcome::Commit)
-        );
-        participant
-            .wait_until_applied(transaction_id(lost_sequence))
-            .await;
+        assert!(participant.resource.settle(transaction_id(lost_sequence), Outcome::Commit));
+        participant.wait_until_applied(transaction_id(lost_sequence)).await;
         wait_for_survey(&server, &mut participant, 90_002).await;
         assert_eq!(discrepancies(&participant), []);
     }
@@ -157,14 +136,10 @@ pub(crate) async fn forgotten_commits_that_a_restart_brings_back_are_proven() {
     let (first_sequence, last_sequence) = (2, REMEMBERED_COMMITS_MAX + 1);
     let checkpoint = encode(&LegacyCheckpoint::Commits {
         history: checkpointed_history(&mut participant),
-        order: (first_sequence..=last_sequence)
-            .map(transaction_id)
-            .collect(),
+        order: (first_sequence..=last_sequence).map(transaction_id).collect(),
         forgotten: vec![transaction_id(1)],
     });
-    server
-        .query(&format!("{INSERT_MARKERS_SQL}(1, {last_sequence}) n"))
-        .await;
+    server.query(&format!("{INSERT_MARKERS_SQL}(1, {last_sequence}) n")).await;
     participant.resource.restore(checkpoint.clone());
     assert_eq!(participant.prepare(last_sequence + 1, INSERT).await, YES);
     let (transaction, redo) = (transaction_id(last_sequence + 1), participant.redo.clone());
@@ -225,11 +200,7 @@ pub(crate) async fn without_a_table_only_a_failover_questions_commits() {
     participant.apply_outcome(commit(3)).await;
     wait_for_survey(&server, &mut participant, 10).await;
     assert_eq!(discrepancies(&participant), expected_lost);
-    assert!(
-        participant
-            .resource
-            .settle(transaction_id(1), Outcome::Commit)
-    );
+    assert!(participant.resource.settle(transaction_id(1), Outcome::Commit));
     participant.wait_until_applied(transaction_id(1)).await;
     wait_for_survey(&server, &mut participant, 11).await;
     assert_eq!(discrepancies(&participant), []);
@@ -246,17 +217,12 @@ pub(crate) async fn a_commit_too_old_for_a_proof_is_looked_for_first() {
     participant.apply_outcome(commit(1)).await;
     // A new server has no status for the transaction IDs that `initdb` used.
     let (_, server_identity) = redo.split_once(' ').unwrap();
-    let (transaction, redo) = (
-        transaction_id(2),
-        Bytes::from(format!("100 {server_identity}")),
-    );
+    let (transaction, redo) = (transaction_id(2), Bytes::from(format!("100 {server_identity}")));
     let old_commit = Event::Commit { transaction, redo };
     participant.resource.tell(old_commit);
     let expected = [(transaction, Discrepancy::Unproven)];
-    wait_until("it is listed", async || {
-        (discrepancies(&participant) == expected).then_some(())
-    })
-    .await;
+    wait_until("it is listed", async || (discrepancies(&participant) == expected).then_some(()))
+        .await;
     assert!(participant.resource.settle(transaction, Outcome::Commit));
     participant.wait_until_applied(transaction).await;
     assert_eq!(discrepancies(&participant), []);
@@ -284,9 +250,7 @@ pub(crate) async fn a_manual_commit_is_listed_after_a_restart() {
     cluster.ask(2, Request::Vote { transaction, vote });
     cluster.settle();
     let prepared_names = server.query("SELECT gid FROM pg_prepared_xacts").await;
-    server
-        .execute_and_reload(&format!("COMMIT PREPARED '{}'", prepared_names[0]))
-        .await;
+    server.execute_and_reload(&format!("COMMIT PREPARED '{}'", prepared_names[0])).await;
     cluster.ask(1, Request::Abort { transaction });
     cluster.settle();
     assert_eq!(cluster.outcome(2, transaction), Some(Outcome::Abort));
@@ -305,10 +269,8 @@ pub(crate) async fn a_manual_commit_is_listed_after_a_restart() {
         }
     }
     let expected = [(transaction, Discrepancy::Committed)];
-    wait_until("it is listed", async || {
-        (discrepancies(&participant) == expected).then_some(())
-    })
-    .await;
+    wait_until("it is listed", async || (discrepancies(&participant) == expected).then_some(()))
+        .await;
     assert!(participant.is_silent().await);
     assert!(participant.resource.settle(transaction, Outcome::Abort));
     participant.wait_until_applied(transaction).await;
@@ -323,20 +285,14 @@ pub(crate) async fn a_transaction_settled_as_aborted_is_not_committed() {
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
     for name in server.query("SELECT gid FROM pg_prepared_xacts").await {
-        server
-            .execute_and_reload(&format!("ROLLBACK PREPARED '{name}'"))
-            .await;
+        server.execute_and_reload(&format!("ROLLBACK PREPARED '{name}'")).await;
     }
     participant.resource.tell(commit(1));
     wait_until("it is listed", async || {
         (discrepancies(&participant) == [(transaction_id(1), Discrepancy::Missing)]).then_some(())
     })
     .await;
-    assert!(
-        participant
-            .resource
-            .settle(transaction_id(1), Outcome::Abort)
-    );
+    assert!(participant.resource.settle(transaction_id(1), Outcome::Abort));
     participant.wait_until_applied(transaction_id(1)).await;
     // From then on the log does not repeat its commit.
     let checkpoint = participant.checkpoint_state().await;
@@ -370,25 +326,15 @@ async fn start_with_manually_finished_transaction(
     });
     drop(participant);
     let mut participant = Participant::start_with(rare_sweep_settings).await;
-    assert_eq!(
-        participant.found_prepared().await,
-        [transaction_id(sequence)]
-    );
+    assert_eq!(participant.found_prepared().await, [transaction_id(sequence)]);
     participant.resource.restore(checkpoint);
-    assert_eq!(
-        participant.found_prepared().await,
-        [transaction_id(sequence)]
-    );
+    assert_eq!(participant.found_prepared().await, [transaction_id(sequence)]);
     participant.resource.tell(abort(sequence));
     let expected = [(transaction_id(sequence), Discrepancy::Forgotten)];
-    wait_until("it is listed", async || {
-        (discrepancies(&participant) == expected).then_some(())
-    })
-    .await;
+    wait_until("it is listed", async || (discrepancies(&participant) == expected).then_some(()))
+        .await;
     for name in server.query("SELECT gid FROM pg_prepared_xacts").await {
-        server
-            .execute_and_reload(&format!("{verb} PREPARED '{name}'"))
-            .await;
+        server.execute_and_reload(&format!("{verb} PREPARED '{name}'")).await;
     }
     participant
 }
@@ -400,22 +346,12 @@ pub(crate) async fn without_a_table_a_settlement_is_compared_first() {
     for (sequence, verb) in [(1, "COMMIT"), (2, "ROLLBACK")] {
         let mut participant =
             start_with_manually_finished_transaction(&server, "app", sequence, verb).await;
-        assert!(
-            participant
-                .resource
-                .settle(transaction_id(sequence), Outcome::Commit)
-        );
+        assert!(participant.resource.settle(transaction_id(sequence), Outcome::Commit));
         assert!(participant.is_silent().await);
         let expected = [(transaction_id(sequence), Discrepancy::Forgotten)];
         assert_eq!(discrepancies(&participant), expected);
-        assert!(
-            participant
-                .resource
-                .settle(transaction_id(sequence), Outcome::Commit)
-        );
-        participant
-            .wait_until_applied(transaction_id(sequence))
-            .await;
+        assert!(participant.resource.settle(transaction_id(sequence), Outcome::Commit));
+        participant.wait_until_applied(transaction_id(sequence)).await;
         assert_eq!(discrepancies(&participant), []);
     }
 }
@@ -427,11 +363,7 @@ pub(crate) async fn a_settlement_that_the_database_contradicts_is_not_done() {
     for (sequence, verb) in [(1, "COMMIT"), (2, "ROLLBACK")] {
         let mut participant =
             start_with_manually_finished_transaction(&server, "bank", sequence, verb).await;
-        assert!(
-            participant
-                .resource
-                .settle(transaction_id(sequence), Outcome::Commit)
-        );
+        assert!(participant.resource.settle(transaction_id(sequence), Outcome::Commit));
         if verb == "ROLLBACK" {
             let checkpoint = participant.checkpoint_state().await;
             assert_eq!(
@@ -446,15 +378,9 @@ pub(crate) async fn a_settlement_that_the_database_contradicts_is_not_done() {
                 discrepancies(&participant),
                 [(transaction_id(sequence), Discrepancy::Lost)]
             );
-            assert!(
-                participant
-                    .resource
-                    .settle(transaction_id(sequence), Outcome::Commit)
-            );
+            assert!(participant.resource.settle(transaction_id(sequence), Outcome::Commit));
         }
-        participant
-            .wait_until_applied(transaction_id(sequence))
-            .await;
+        participant.wait_until_applied(transaction_id(sequence)).await;
         assert_eq!(discrepancies(&participant), []);
     }
 }

@@ -36,10 +36,7 @@ const CREATE_MARKER_TABLE_SQL: &str = "CREATE TABLE atomic_commit_outcome \
 const GRANT_MARKER_TABLE_SQL: &str = "GRANT SELECT, INSERT, DELETE ON atomic_commit_outcome TO app";
 
 pub(crate) fn send_prepare(participant: &mut Participant, sequence: u64, work: &'static str) {
-    let (transaction, work) = (
-        transaction_id(sequence),
-        Bytes::from_static(work.as_bytes()),
-    );
+    let (transaction, work) = (transaction_id(sequence), Bytes::from_static(work.as_bytes()));
     let event = Event::Prepare { transaction, work };
     participant.resource.tell(event);
 }
@@ -77,10 +74,7 @@ pub(crate) async fn a_server_that_dies_while_it_prepares_is_a_no() {
         }
         assert_eq!(server.prepared_count().await, 0);
         assert_eq!(server.query_number("SELECT count(*) FROM t").await, 0);
-        assert_eq!(
-            participant.prepare(2, "INSERT INTO t VALUES (2)").await,
-            YES
-        );
+        assert_eq!(participant.prepare(2, "INSERT INTO t VALUES (2)").await, YES);
         participant.apply_outcome(commit(2)).await;
     }
 }
@@ -105,16 +99,10 @@ pub(crate) async fn work_that_has_not_begun_is_given_up_immediately() {
     let Request::Vote { transaction, vote } = request else {
         panic!("{request:?}");
     };
-    assert_eq!(
-        (transaction, rejection_reason(vote)),
-        (transaction_id(2), "given up".to_owned())
-    );
+    assert_eq!((transaction, rejection_reason(vote)), (transaction_id(2), "given up".to_owned()));
     participant.wait_until_applied(transaction_id(2)).await;
     participant.resource.tell(abort(1));
-    assert!(matches!(
-        participant.next_request().await,
-        Request::Vote { .. }
-    ));
+    assert!(matches!(participant.next_request().await, Request::Vote { .. }));
     participant.wait_until_applied(transaction_id(1)).await;
 }
 
@@ -137,16 +125,13 @@ pub(crate) async fn work_that_gets_no_connection_leaves_time_to_others() {
     })
     .await;
     send_prepare(&mut participant, 2, INSERT);
-    let mut votes = [
-        participant.next_request().await,
-        participant.next_request().await,
-    ]
-    .map(|request| {
-        let Request::Vote { transaction, vote } = request else {
-            panic!("{request:?}");
-        };
-        (transaction, vote)
-    });
+    let mut votes =
+        [participant.next_request().await, participant.next_request().await].map(|request| {
+            let Request::Vote { transaction, vote } = request else {
+                panic!("{request:?}");
+            };
+            (transaction, vote)
+        });
     votes.sort_by_key(|(transaction, _)| *transaction);
     let [(_, first_vote), (_, second_vote)] = votes;
     assert_eq!(first_vote, YES);
@@ -176,10 +161,7 @@ pub(crate) async fn a_taken_name_rejects_all_that_wait_for_it() {
     }
     // Each attempt opens a connection, and so do the surveys.
     let attempt_count = connection_count.load(SeqCst) - initial_connection_count;
-    assert!(
-        attempt_count < 5,
-        "{attempt_count} tries for ten transactions"
-    );
+    assert!(attempt_count < 5, "{attempt_count} tries for ten transactions");
 }
 
 /// Behind a pooler, the server does not notice the loss of a participant's machine, and keeps the
@@ -193,10 +175,8 @@ pub(crate) async fn a_lost_machine_holds_its_name_not_for_long() {
     server.query("CREATE TABLE t (id int)").await;
     let (proxy_dir, socket_name) = (server.socket_dir().join("link"), ".s.PGSQL.5432");
     std::fs::create_dir(&proxy_dir).unwrap();
-    let cut_tx = proxy::start_cuttable(
-        &proxy_dir.join(socket_name),
-        server.socket_dir().join(socket_name),
-    );
+    let cut_tx =
+        proxy::start_cuttable(&proxy_dir.join(socket_name), server.socket_dir().join(socket_name));
     let mut settings = Settings::new(server.config_at(&proxy_dir), ClusterId(7));
     settings.statement_timeout = Duration::from_secs(1);
     settings.sweep = Duration::from_secs(1);
@@ -220,10 +200,7 @@ pub(crate) async fn a_lost_machine_holds_its_name_not_for_long() {
             }
         }
     });
-    assert_eq!(
-        prepared_transactions.await.expect("it gets the name"),
-        [transaction_id(1)]
-    );
+    assert_eq!(prepared_transactions.await.expect("it gets the name"), [transaction_id(1)]);
     participant.apply_outcome(commit(1)).await;
 }
 
@@ -236,10 +213,7 @@ pub(crate) async fn a_failure_that_is_over_is_not_reported() {
     let failure = watch.failure().expect("the first has the name");
     assert!(failure.contains("start_as"), "{failure}");
     drop(first_participant);
-    wait_until("nothing fails", async || {
-        watch.failure().is_none().then_some(())
-    })
-    .await;
+    wait_until("nothing fails", async || watch.failure().is_none().then_some(())).await;
 }
 
 /// An administrator makes the table when the participant has already committed without it.
@@ -250,10 +224,7 @@ pub(crate) async fn a_table_that_is_created_later_puts_no_commit_in_question() {
     let mut participant = Participant::start(config.clone()).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
-    assert!(
-        !participant.redo.starts_with(b"row"),
-        "there is a table already"
-    );
+    assert!(!participant.redo.starts_with(b"row"), "there is a table already");
     participant.apply_outcome(commit(1)).await;
     let checkpoint = participant.resource.checkpoint();
     // The outcome of this transaction arrives later.
@@ -272,12 +243,9 @@ pub(crate) async fn a_table_that_is_created_later_puts_no_commit_in_question() {
     })
     .await;
     assert_eq!(participant.resource.unsettled(), []);
-    participant
-        .apply_outcome(Event::Commit { transaction, redo })
-        .await;
-    let rows = server
-        .query("SELECT name FROM atomic_commit_outcome WHERE name LIKE '%:1:1:2'")
-        .await;
+    participant.apply_outcome(Event::Commit { transaction, redo }).await;
+    let rows =
+        server.query("SELECT name FROM atomic_commit_outcome WHERE name LIKE '%:1:1:2'").await;
     assert_eq!(rows.len(), 1);
 }
 
@@ -305,17 +273,11 @@ pub(crate) async fn a_running_participant_notices_its_table() {
     .await;
     // One transaction is prepared before the table exists, and one after.
     let (transaction, redo) = (transaction_id(2), participant.redo.clone());
-    participant
-        .apply_outcome(Event::Commit { transaction, redo })
-        .await;
+    participant.apply_outcome(Event::Commit { transaction, redo }).await;
     assert_eq!(participant.prepare(3, INSERT).await, YES);
     participant.apply_outcome(commit(3)).await;
     for sequence in [2, 3] {
-        assert_eq!(
-            server.query_number(&marker_count_sql(sequence)).await,
-            1,
-            "{sequence}"
-        );
+        assert_eq!(server.query_number(&marker_count_sql(sequence)).await, 1, "{sequence}");
     }
     assert_eq!(participant.resource.unsettled(), []);
 }
@@ -341,9 +303,7 @@ pub(crate) async fn a_participant_that_has_panicked_reports_it() {
     participant.apply_outcome(commit(1)).await;
     let watch = participant.resource.watch();
     assert_eq!(watch.failure(), None);
-    participant
-        .resource
-        .woken_by(Waker::from(Arc::new(PanickingWaker)));
+    participant.resource.woken_by(Waker::from(Arc::new(PanickingWaker)));
     send_prepare(&mut participant, 2, INSERT);
     let failure = wait_until("it says so", async || watch.failure()).await;
     assert!(failure.contains("panic"), "{failure}");
@@ -388,9 +348,7 @@ pub(crate) async fn a_table_out_of_reach_puts_no_commit_in_question() {
         if has_checkpoint {
             participant.resource.restore(checkpoint);
         }
-        participant
-            .resource
-            .tell(Event::Commit { transaction, redo });
+        participant.resource.tell(Event::Commit { transaction, redo });
         let watch = participant.resource.watch();
         let failure = wait_until("it is reported or listed", async || {
             let failure = watch.failure();
@@ -441,10 +399,7 @@ pub(crate) async fn a_table_restored_without_its_rights_puts_no_commit_in_questi
     .await;
     assert_eq!(watch.unsettled(), []);
     server.query(GRANT_MARKER_TABLE_SQL).await;
-    wait_until("nothing fails", async || {
-        watch.failure().is_none().then_some(())
-    })
-    .await;
+    wait_until("nothing fails", async || watch.failure().is_none().then_some(())).await;
     assert_eq!(participant.prepare(2, INSERT).await, YES);
     participant.apply_outcome(commit(2)).await;
     assert_eq!(watch.unsettled(), []);
@@ -475,14 +430,10 @@ pub(crate) async fn a_reused_transaction_number_proves_nothing() {
 
     let mut participant = Participant::start_with(settings).await;
     participant.found_prepared().await;
-    participant.resource.tell(Event::Commit {
-        transaction,
-        redo: redo.clone(),
-    });
+    participant.resource.tell(Event::Commit { transaction, redo: redo.clone() });
     let watch = participant.resource.watch();
-    let discrepancy = wait_until("it is listed", async || {
-        watch.unsettled().first().map(|entry| entry.why)
-    });
+    let discrepancy =
+        wait_until("it is listed", async || watch.unsettled().first().map(|entry| entry.why));
     assert_eq!(discrepancy.await, Discrepancy::Missing);
     let redo = String::from_utf8(redo.to_vec()).unwrap();
     let xid: i64 = redo.split(' ').next().unwrap().parse().unwrap();
@@ -507,10 +458,7 @@ pub(crate) async fn a_transaction_settled_during_a_retry_stays_settled() {
     let watch = participant.resource.watch();
     wait_until("it is missing", async || {
         let unsettled_entries = watch.unsettled();
-        unsettled_entries
-            .iter()
-            .any(|entry| entry.why == Discrepancy::Missing)
-            .then_some(())
+        unsettled_entries.iter().any(|entry| entry.why == Discrepancy::Missing).then_some(())
     })
     .await;
     // The next try waits for this lock.
@@ -527,9 +475,6 @@ pub(crate) async fn a_transaction_settled_during_a_retry_stays_settled() {
     // Opening a connection takes long enough for the participant to notice.
     server.query("SELECT 1").await;
     client.batch_execute("ROLLBACK").await.unwrap();
-    wait_until("it is settled", async || {
-        watch.unsettled().is_empty().then_some(())
-    })
-    .await;
+    wait_until("it is settled", async || watch.unsettled().is_empty().then_some(())).await;
     participant.wait_until_applied(transaction_id(1)).await;
 }

@@ -23,9 +23,8 @@ pub(crate) async fn wait_for_unsettled(
 ) -> Vec<(Transaction, Discrepancy)> {
     wait_until("something is listed", async || {
         let unsettled_entries = participant.resource.watch().unsettled();
-        let unsettled_entries = unsettled_entries
-            .iter()
-            .map(|entry| (entry.transaction, entry.why));
+        let unsettled_entries =
+            unsettled_entries.iter().map(|entry| (entry.transaction, entry.why));
         Some(unsettled_entries.collect::<Vec<_>>())
             .filter(|unsettled_entries| !unsettled_entries.is_empty())
     })
@@ -38,19 +37,11 @@ pub(crate) async fn two_participants_share_a_database() {
     let mut first_participant = Participant::start_as(2, server.config()).await;
     let mut second_participant = Participant::start_as(3, server.config()).await;
     assert_eq!(
-        (
-            first_participant.found_prepared().await,
-            second_participant.found_prepared().await
-        ),
+        (first_participant.found_prepared().await, second_participant.found_prepared().await),
         (vec![], vec![])
     );
     assert_eq!(first_participant.prepare(1, INSERT).await, YES);
-    assert_eq!(
-        second_participant
-            .prepare(1, "INSERT INTO t VALUES (2)")
-            .await,
-        YES
-    );
+    assert_eq!(second_participant.prepare(1, "INSERT INTO t VALUES (2)").await, YES);
     first_participant.apply_outcome(commit(1)).await;
     second_participant.apply_outcome(commit(1)).await;
     let rows = server.query("SELECT id FROM t ORDER BY id").await;
@@ -66,10 +57,7 @@ pub(crate) async fn a_participant_touches_nothing_while_another_has_its_name() {
     settings.sweep = Duration::from_millis(50);
     let mut second_participant = Participant::start_with(settings).await;
     assert_eq!(
-        (
-            first_participant.found_prepared().await,
-            second_participant.found_prepared().await
-        ),
+        (first_participant.found_prepared().await, second_participant.found_prepared().await),
         (vec![], vec![])
     );
     assert_eq!(first_participant.prepare(1, INSERT).await, YES);
@@ -80,10 +68,7 @@ pub(crate) async fn a_participant_touches_nothing_while_another_has_its_name() {
     assert!(failure.contains("start_as"), "{failure}");
     // The second participant takes over the name, as it would after a restart.
     drop(first_participant);
-    assert_eq!(
-        second_participant.found_prepared().await,
-        [transaction_id(1)]
-    );
+    assert_eq!(second_participant.found_prepared().await, [transaction_id(1)]);
     second_participant.apply_outcome(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
 }
@@ -108,10 +93,7 @@ pub(crate) async fn a_commit_waits_for_a_server_in_recovery() {
     let reason = rejection_reason(participant.prepare(2, INSERT).await);
     assert!(reason.contains("in recovery"), "{reason}");
     server.query("SELECT pg_promote()").await;
-    assert_eq!(
-        participant.wait_until_applied(transaction_id(1)).await,
-        Kept::Log
-    );
+    assert_eq!(participant.wait_until_applied(transaction_id(1)).await, Kept::Log);
     assert_eq!(server.query_number("SELECT count(*) FROM t").await, 1);
 }
 
@@ -142,9 +124,7 @@ async fn assert_waits_for_standby(server: Server, config: Config) {
     let mut participant = Participant::start_with(settings).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
-    server
-        .execute_and_reload("ALTER SYSTEM SET synchronous_standby_names = 'nobody'")
-        .await;
+    server.execute_and_reload("ALTER SYSTEM SET synchronous_standby_names = 'nobody'").await;
     let reason = rejection_reason(participant.prepare(2, "INSERT INTO t VALUES (2)").await);
     assert!(!reason.is_empty());
     participant.resource.tell(commit(1));
@@ -156,9 +136,7 @@ async fn assert_waits_for_standby(server: Server, config: Config) {
         failure.filter(|failure| failure.contains("synchronous replication"))
     })
     .await;
-    server
-        .execute_and_reload("ALTER SYSTEM SET synchronous_standby_names = ''")
-        .await;
+    server.execute_and_reload("ALTER SYSTEM SET synchronous_standby_names = ''").await;
     participant.wait_until_applied(transaction_id(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
     let prepared_count_sql = "SELECT count(*) FROM pg_prepared_xacts";
@@ -194,13 +172,9 @@ pub(crate) async fn a_commit_that_the_server_has_confirmed_is_not_missing() {
         settings.statement_timeout = Duration::from_secs(1);
         let mut participant = Participant::start_with(settings).await;
         assert_eq!(participant.found_prepared().await, [transaction_id(1)]);
-        server
-            .execute_and_reload("ALTER SYSTEM SET synchronous_standby_names = 'nobody'")
-            .await;
+        server.execute_and_reload("ALTER SYSTEM SET synchronous_standby_names = 'nobody'").await;
         let transaction = transaction_id(1);
-        participant
-            .resource
-            .tell(Event::Commit { transaction, redo });
+        participant.resource.tell(Event::Commit { transaction, redo });
         let watch = participant.resource.watch();
         wait_until("it names the standby, or is listed", async || {
             let failure = watch.failure().unwrap_or_default();
@@ -211,9 +185,7 @@ pub(crate) async fn a_commit_that_the_server_has_confirmed_is_not_missing() {
         // The participant retries during this wait.
         assert!(participant.is_silent().await);
         assert_eq!(watch.unsettled(), [], "{role}");
-        server
-            .execute_and_reload("ALTER SYSTEM SET synchronous_standby_names = ''")
-            .await;
+        server.execute_and_reload("ALTER SYSTEM SET synchronous_standby_names = ''").await;
         participant.wait_until_applied(transaction_id(1)).await;
         assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
     }
@@ -260,9 +232,7 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_outlasts_every_r
         }
         assert!(participant.is_silent().await);
         assert_eq!(participant.resource.watch().unsettled(), [], "{victim}");
-        server
-            .execute_and_reload("ALTER SYSTEM SET synchronous_standby_names = ''")
-            .await;
+        server.execute_and_reload("ALTER SYSTEM SET synchronous_standby_names = ''").await;
         participant.wait_until_applied(transaction_id(1)).await;
         assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
     }
@@ -289,10 +259,7 @@ pub(crate) async fn a_vote_against_a_locked_table_names_it() {
     assert!(!reason.contains("start_as"), "{reason}");
     participant.apply_outcome(commit(1)).await;
     reindex_task.await.unwrap().unwrap();
-    assert_eq!(
-        participant.prepare(3, "INSERT INTO t VALUES (3)").await,
-        YES
-    );
+    assert_eq!(participant.prepare(3, "INSERT INTO t VALUES (3)").await, YES);
 }
 
 /// An operator has finished prepared transactions in the database, contrary to their outcome.
@@ -301,25 +268,13 @@ pub(crate) async fn a_manually_finished_transaction_is_listed_until_it_is_settle
     let mut participant = Participant::start_as(2, server.config()).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
-    assert_eq!(
-        participant.prepare(2, "INSERT INTO t VALUES (2)").await,
-        YES
-    );
+    assert_eq!(participant.prepare(2, "INSERT INTO t VALUES (2)").await, YES);
     for gid in server.query("SELECT gid FROM pg_prepared_xacts").await {
-        let verb = if gid.ends_with(":1") {
-            "ROLLBACK"
-        } else {
-            "COMMIT"
-        };
-        server
-            .execute_and_reload(&format!("{verb} PREPARED '{gid}'"))
-            .await;
+        let verb = if gid.ends_with(":1") { "ROLLBACK" } else { "COMMIT" };
+        server.execute_and_reload(&format!("{verb} PREPARED '{gid}'")).await;
     }
     participant.resource.tell(commit(1));
-    assert_eq!(
-        wait_for_unsettled(&participant).await,
-        [(transaction_id(1), Discrepancy::Missing)]
-    );
+    assert_eq!(wait_for_unsettled(&participant).await, [(transaction_id(1), Discrepancy::Missing)]);
     assert_eq!(participant.resource.unsettled(), [transaction_id(1)]);
     assert!(participant.is_silent().await);
     let watch = participant.resource.watch();
@@ -351,9 +306,7 @@ pub(crate) async fn a_commit_made_while_the_participant_was_down_is_listed() {
     assert_eq!(participant.prepare(2, INSERT).await, YES);
     drop(participant);
     let prepared_names = server.query("SELECT gid FROM pg_prepared_xacts").await;
-    server
-        .execute_and_reload(&format!("COMMIT PREPARED '{}'", prepared_names[0]))
-        .await;
+    server.execute_and_reload(&format!("COMMIT PREPARED '{}'", prepared_names[0])).await;
 
     let mut participant = Participant::start_as(2, server.config()).await;
     participant.found_prepared().await;
@@ -364,11 +317,7 @@ pub(crate) async fn a_commit_made_while_the_participant_was_down_is_listed() {
     let expected = [(transaction_id(2), Discrepancy::Committed)];
     assert_eq!(wait_for_unsettled(&participant).await, expected);
     assert!(participant.is_silent().await);
-    assert!(
-        participant
-            .resource
-            .settle(transaction_id(2), Outcome::Abort)
-    );
+    assert!(participant.resource.settle(transaction_id(2), Outcome::Abort));
     participant.wait_until_applied(transaction_id(2)).await;
     // Asked again, because the acknowledgement was lost.
     drop(participant);
@@ -393,9 +342,7 @@ pub(crate) async fn a_transaction_committed_before_its_vote_is_listed() {
     participant.apply_outcome(commit(2)).await;
     drop(participant);
     let prepared_names = server.query("SELECT gid FROM pg_prepared_xacts").await;
-    server
-        .execute_and_reload(&format!("COMMIT PREPARED '{}'", prepared_names[0]))
-        .await;
+    server.execute_and_reload(&format!("COMMIT PREPARED '{}'", prepared_names[0])).await;
 
     let mut participant = Participant::start_as(2, server.config()).await;
     assert_eq!(participant.found_prepared().await, []);
@@ -423,11 +370,7 @@ pub(crate) async fn a_transaction_committed_before_its_vote_is_listed() {
     assert_eq!(participant.found_prepared().await, []);
     participant.resource.restore(checkpoint);
     assert_eq!(wait_for_unsettled(&participant).await, expected);
-    assert!(
-        participant
-            .resource
-            .settle(transaction_id(3), Outcome::Abort)
-    );
+    assert!(participant.resource.settle(transaction_id(3), Outcome::Abort));
     participant.wait_until_applied(transaction_id(3)).await;
     assert_eq!(participant.resource.unsettled(), []);
 }
@@ -444,23 +387,13 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_is_finished() {
             .await;
     }
     let mut participant = Participant::start(server.config()).await;
-    assert_eq!(
-        participant.found_prepared().await,
-        [transaction_id(1), transaction_id(2)]
-    );
+    assert_eq!(participant.found_prepared().await, [transaction_id(1), transaction_id(2)]);
     // The log replays a third transaction, whose commit left no proof.
     participant.apply_outcome(commit(3)).await;
-    assert_eq!(
-        participant.resource.watch().taken_over(),
-        [transaction_id(3)]
-    );
+    assert_eq!(participant.resource.watch().taken_over(), [transaction_id(3)]);
     participant.apply_outcome(commit(1)).await;
     let marker_count_sql = "SELECT count(*) FROM atomic_commit_outcome WHERE name LIKE '%:1:1:1'";
-    assert_eq!(
-        server.query_number(marker_count_sql).await,
-        1,
-        "nothing proves its commit"
-    );
+    assert_eq!(server.query_number(marker_count_sql).await, 1, "nothing proves its commit");
     participant.apply_outcome(abort(2)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
     drop(participant);
@@ -472,10 +405,7 @@ pub(crate) async fn a_transaction_prepared_by_the_first_release_is_finished() {
     participant.apply_outcome(commit(3)).await;
     // From now on, every commit has a proof.
     participant.resource.tell(commit(4));
-    assert_eq!(
-        wait_for_unsettled(&participant).await,
-        [(transaction_id(4), Discrepancy::Missing)]
-    );
+    assert_eq!(wait_for_unsettled(&participant).await, [(transaction_id(4), Discrepancy::Missing)]);
 }
 
 /// The log has a yes vote without an outcome, and nothing is prepared in the database. Either the
@@ -491,20 +421,14 @@ pub(crate) async fn a_transaction_that_the_first_release_left_in_doubt_is_not_as
     participant.resource.tell(recovered_event(1));
     participant.apply_outcome(commit(1)).await;
     assert_eq!(participant.resource.watch().unsettled(), []);
-    assert_eq!(
-        participant.resource.watch().taken_over(),
-        [transaction_id(1)]
-    );
+    assert_eq!(participant.resource.watch().taken_over(), [transaction_id(1)]);
     drop(participant);
     // The coordinator's decision may arrive only after another restart.
     let mut participant = Participant::start(server.config()).await;
     participant.found_prepared().await;
     participant.resource.tell(recovered_event(2));
     participant.apply_outcome(commit(2)).await;
-    assert_eq!(
-        participant.resource.watch().taken_over(),
-        [transaction_id(2)]
-    );
+    assert_eq!(participant.resource.watch().taken_over(), [transaction_id(2)]);
 }
 
 /// The same transaction is requested again while it is still being rolled back. The rollback must
@@ -519,9 +443,7 @@ pub(crate) async fn work_waits_for_the_rollback_of_an_earlier_attempt() {
     let watch = participant.resource.watch();
     wait_until("the rollback fails", async || watch.failure()).await;
     let (transaction, work) = (transaction_id(1), Bytes::from_static(INSERT.as_bytes()));
-    participant
-        .resource
-        .tell(Event::Prepare { transaction, work });
+    participant.resource.tell(Event::Prepare { transaction, work });
     server.restart().await;
     let Request::Vote { vote, .. } = participant.next_request().await else {
         panic!("it has not voted");
@@ -543,10 +465,7 @@ pub(crate) async fn a_restarted_participant_redoes_its_work() {
     drop(participant);
     let mut participant = Participant::start(server.config()).await;
     assert_eq!(participant.found_prepared().await, [transaction_id(1)]);
-    assert_eq!(
-        participant.prepare(1, "INSERT INTO t VALUES (9)").await,
-        YES
-    );
+    assert_eq!(participant.prepare(1, "INSERT INTO t VALUES (9)").await, YES);
     participant.apply_outcome(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["9"]);
 }
@@ -558,9 +477,7 @@ pub(crate) async fn work_that_is_given_up_is_stopped() {
     participant.found_prepared().await;
     let work = Bytes::from_static(b"LOCK t; SELECT pg_sleep(9)");
     let transaction = transaction_id(1);
-    participant
-        .resource
-        .tell(Event::Prepare { transaction, work });
+    participant.resource.tell(Event::Prepare { transaction, work });
     let sleeping_count_sql = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
     wait_until("the work has begun", async || {
         (server.query_number(sleeping_count_sql).await > 0).then_some(())
@@ -573,11 +490,6 @@ pub(crate) async fn work_that_is_given_up_is_stopped() {
         "{vote_request:?}"
     );
     participant.wait_until_applied(transaction_id(1)).await;
-    assert_eq!(
-        participant
-            .prepare(2, "LOCK t; INSERT INTO t VALUES (2)")
-            .await,
-        YES
-    );
+    assert_eq!(participant.prepare(2, "LOCK t; INSERT INTO t VALUES (2)").await, YES);
     participant.apply_outcome(commit(2)).await;
 }

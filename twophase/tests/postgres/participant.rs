@@ -46,12 +46,8 @@ fn start_proxy(fault: Fault, server: &Server) -> (Config, Arc<AtomicU32>) {
     std::fs::create_dir(&proxy_dir).unwrap();
     let socket_name = ".s.PGSQL.5432";
     let server_path = server.socket_dir().join(socket_name);
-    let connection_count = proxy::start(
-        &proxy_dir.join(socket_name),
-        server_path,
-        "PREPARE TRANSACTION",
-        fault,
-    );
+    let connection_count =
+        proxy::start(&proxy_dir.join(socket_name), server_path, "PREPARE TRANSACTION", fault);
     (server.config_at(&proxy_dir), connection_count)
 }
 

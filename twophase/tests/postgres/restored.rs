@@ -22,27 +22,18 @@ pub(crate) async fn a_copy_that_lacks_commits_is_noticed() {
     let mut participant = Participant::start(server.config()).await;
     participant.found_prepared().await;
     assert_eq!(participant.prepare(1, INSERT).await, YES);
-    assert_eq!(
-        participant.prepare(2, "INSERT INTO t VALUES (2)").await,
-        YES
-    );
+    assert_eq!(participant.prepare(2, "INSERT INTO t VALUES (2)").await, YES);
     participant.apply_outcome(commit(1)).await;
     server.stop_and_back_up();
     server.restart().await;
     participant.apply_outcome(commit(2)).await;
-    assert_eq!(
-        participant.prepare(3, "INSERT INTO t VALUES (3)").await,
-        YES
-    );
+    assert_eq!(participant.prepare(3, "INSERT INTO t VALUES (3)").await, YES);
     participant.apply_outcome(commit(3)).await;
     let checkpoint = participant.resource.checkpoint();
     server.restore();
     server.restart().await;
 
-    assert_eq!(
-        wait_for_unsettled(&participant).await,
-        [(transaction_id(3), Discrepancy::Lost)]
-    );
+    assert_eq!(wait_for_unsettled(&participant).await, [(transaction_id(3), Discrepancy::Lost)]);
     wait_until("the second is committed again", async || {
         (server.query_number("SELECT count(*) FROM t").await == 2).then_some(())
     })
@@ -50,15 +41,8 @@ pub(crate) async fn a_copy_that_lacks_commits_is_noticed() {
     drop(participant);
     let mut participant = Participant::start(server.config()).await;
     participant.resource.restore(checkpoint);
-    assert_eq!(
-        wait_for_unsettled(&participant).await,
-        [(transaction_id(3), Discrepancy::Lost)]
-    );
-    assert!(
-        participant
-            .resource
-            .settle(transaction_id(3), Outcome::Commit)
-    );
+    assert_eq!(wait_for_unsettled(&participant).await, [(transaction_id(3), Discrepancy::Lost)]);
+    assert!(participant.resource.settle(transaction_id(3), Outcome::Commit));
     wait_until("it is no longer listed", async || {
         participant.resource.unsettled().is_empty().then_some(())
     })
@@ -83,10 +67,7 @@ pub(crate) async fn a_restored_dump_is_noticed() {
                    ALTER TABLE atomic_commit_outcome ALTER decided SET DEFAULT clock_timestamp(); \
                    INSERT INTO atomic_commit_outcome TABLE dump";
     server.query(restore_sql).await;
-    assert_eq!(
-        wait_for_unsettled(&participant).await,
-        [(transaction_id(2), Discrepancy::Lost)]
-    );
+    assert_eq!(wait_for_unsettled(&participant).await, [(transaction_id(2), Discrepancy::Lost)]);
 }
 
 /// The backup has the application's tables but no marker table. The commits that the log
@@ -109,9 +90,7 @@ pub(crate) async fn a_backup_without_proofs_is_noticed() {
             participant.resource.restore(checkpoint);
         }
         let transaction = transaction_id(1);
-        participant
-            .resource
-            .tell(Event::Commit { transaction, redo });
+        participant.resource.tell(Event::Commit { transaction, redo });
         assert_eq!(
             wait_for_unsettled(&participant).await,
             [(transaction_id(1), Discrepancy::Missing)]
@@ -156,22 +135,14 @@ pub(crate) async fn a_moved_database_keeps_its_commits() {
     // The participant's log replays the last commits.
     participant.apply_outcome(commit(1)).await;
     participant.resource.tell(commit(3));
-    assert_eq!(
-        wait_for_unsettled(&participant).await,
-        [(transaction_id(3), Discrepancy::Missing)]
-    );
+    assert_eq!(wait_for_unsettled(&participant).await, [(transaction_id(3), Discrepancy::Missing)]);
     assert_eq!(participant.resource.watch().taken_over(), []);
     participant.resource.restore(checkpoint);
     let unsettled_future = wait_until("the second is listed", async || {
         let unsettled_entries = wait_for_unsettled(&participant).await;
         (unsettled_entries.len() > 1).then_some(unsettled_entries)
     });
-    let unsettled_transactions = unsettled_future
-        .await
-        .into_iter()
-        .map(|(transaction, _)| transaction);
-    assert_eq!(
-        unsettled_transactions.collect::<Vec<_>>(),
-        [transaction_id(2), transaction_id(3)]
-    );
+    let unsettled_transactions =
+        unsettled_future.await.into_iter().map(|(transaction, _)| transaction);
+    assert_eq!(unsettled_transactions.collect::<Vec<_>>(), [transaction_id(2), transaction_id(3)]);
 }

@@ -21,10 +21,7 @@ pub(crate) fn program_dir() -> Option<PathBuf> {
     let version_dirs = fs::read_dir("/usr/lib/postgresql").into_iter().flatten();
     let mut version_dirs: Vec<_> = version_dirs.flatten().map(|entry| entry.path()).collect();
     version_dirs.sort();
-    let directories = version_dirs
-        .into_iter()
-        .rev()
-        .map(|directory| directory.join("bin"));
+    let directories = version_dirs.into_iter().rev().map(|directory| directory.join("bin"));
     find_program_dir(
         &["initdb", "postgres", "pg_basebackup"],
         directories.chain(["/usr/local/pgsql/bin".into()]),
@@ -56,10 +53,7 @@ fn template() -> Arc<ServerDir> {
         let mut initdb = directory.command(&program_path("initdb"));
         initdb.args(["--username=bank", "--auth=trust", "--encoding=UTF8"]);
         initdb.args(["--locale=C", "--no-sync", "--pgdata"]);
-        let status = initdb
-            .arg(directory.data_dir())
-            .stdout(Stdio::null())
-            .status();
+        let status = initdb.arg(directory.data_dir()).stdout(Stdio::null()).status();
         assert!(status.unwrap().success(), "initdb has failed");
         directory
     })
@@ -70,9 +64,7 @@ impl Server {
     pub(crate) async fn start(prepared_max: u32) -> Self {
         let mut server = Self::uninitialized(prepared_max);
         let template_data_dir = server._template.data_dir();
-        server
-            .directory
-            .copy(&template_data_dir, &server.directory.data_dir());
+        server.directory.copy(&template_data_dir, &server.directory.data_dir());
         server.restart().await;
         server
     }
@@ -90,9 +82,7 @@ impl Server {
         let (mut server, port) = (Self::uninitialized(8), certificates::free_port());
         server.tls_port = Some(port);
         let data_dir = server.directory.data_dir();
-        server
-            .directory
-            .copy(&server._template.data_dir(), &data_dir);
+        server.directory.copy(&server._template.data_dir(), &data_dir);
         certificates::write(server.socket_dir());
         let hba_rules = "local all all trust\nhostssl all all 127.0.0.1/32 scram-sha-256\n";
         fs::write(data_dir.join("pg_hba.conf"), hba_rules).unwrap();
@@ -121,26 +111,15 @@ impl Server {
         let mut base_backup = self.directory.command(&program_path("pg_basebackup"));
         base_backup.arg("--host").arg(primary.socket_dir());
         base_backup.args(["--username=bank", "--checkpoint=fast", "--no-sync"]);
-        base_backup
-            .arg("--write-recovery-conf")
-            .arg("--pgdata")
-            .arg(self.directory.data_dir());
-        assert!(
-            base_backup.status().unwrap().success(),
-            "no copy of the primary"
-        );
+        base_backup.arg("--write-recovery-conf").arg("--pgdata").arg(self.directory.data_dir());
+        assert!(base_backup.status().unwrap().success(), "no copy of the primary");
         let primary_conninfo = format!(
             "primary_conninfo = 'host={} user=bank application_name=standby'\n",
             primary.socket_dir().display()
         );
         let settings_path = self.directory.data_dir().join("postgresql.auto.conf");
-        let mut settings_file = fs::OpenOptions::new()
-            .append(true)
-            .open(settings_path)
-            .unwrap();
-        settings_file
-            .write_all(primary_conninfo.as_bytes())
-            .unwrap();
+        let mut settings_file = fs::OpenOptions::new().append(true).open(settings_path).unwrap();
+        settings_file.write_all(primary_conninfo.as_bytes()).unwrap();
         self.restart().await;
         let streaming_count_sql =
             "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
@@ -228,10 +207,8 @@ impl Database for Server {
         let Some(port) = self.tls_port else {
             return address(self.socket_dir());
         };
-        let tls_parameters = format!(
-            "sslmode=verify-full&sslrootcert={}/ca.pem",
-            self.socket_dir().display()
-        );
+        let tls_parameters =
+            format!("sslmode=verify-full&sslrootcert={}/ca.pem", self.socket_dir().display());
         format!("postgresql://bank:secret@127.0.0.1:{port}/postgres?{tls_parameters}")
     }
 

@@ -24,9 +24,7 @@ async fn start_with_one_connection(server: &Server) -> Participant {
 /// A setting that stayed would send the next row to another table, or make it fail.
 pub(crate) async fn work_leaves_no_setting_behind() {
     let server = Server::start(8).await;
-    server
-        .query("CREATE TABLE t (id int); CREATE SCHEMA s; CREATE TABLE s.t (id int)")
-        .await;
+    server.query("CREATE TABLE t (id int); CREATE SCHEMA s; CREATE TABLE s.t (id int)").await;
     let mut participant = start_with_one_connection(&server).await;
     for (position, set_sql) in [
         "SET search_path = s",
@@ -39,21 +37,13 @@ pub(crate) async fn work_leaves_no_setting_behind() {
     {
         let (first_sequence, second_sequence) = (2 * position as u64 + 1, 2 * position as u64 + 2);
         let work = format!("{set_sql}; INSERT INTO t VALUES ({first_sequence})");
-        assert_eq!(
-            participant.prepare(first_sequence, &work).await,
-            YES,
-            "{set_sql}"
-        );
+        assert_eq!(participant.prepare(first_sequence, &work).await, YES, "{set_sql}");
         participant.apply_outcome(commit(first_sequence)).await;
         let work = format!(
             "INSERT INTO t SELECT {second_sequence} WHERE current_setting('synchronous_commit') = 'on' \
              AND current_setting('statement_timeout') = '10s' AND current_setting('lock_timeout') = '1s'"
         );
-        assert_eq!(
-            participant.prepare(second_sequence, &work).await,
-            YES,
-            "{set_sql}"
-        );
+        assert_eq!(participant.prepare(second_sequence, &work).await, YES, "{set_sql}");
         participant.apply_outcome(commit(second_sequence)).await;
     }
     assert_eq!(server.query("SELECT id FROM s.t").await, ["1"]);
@@ -78,15 +68,9 @@ pub(crate) async fn work_leaves_nothing_else_behind() {
     let temporary_table_sql = "CREATE TEMPORARY TABLE t (id int); INSERT INTO t VALUES (4)";
     let reason = rejection_reason(participant.prepare(4, temporary_table_sql).await);
     assert!(reason.starts_with("0A000: "), "{reason}");
-    assert_eq!(
-        participant.prepare(5, "INSERT INTO t VALUES (5)").await,
-        YES
-    );
+    assert_eq!(participant.prepare(5, "INSERT INTO t VALUES (5)").await, YES);
     participant.apply_outcome(commit(5)).await;
-    assert_eq!(
-        server.query("SELECT id FROM t ORDER BY id").await,
-        ["2", "3", "5"]
-    );
+    assert_eq!(server.query("SELECT id FROM t ORDER BY id").await, ["2", "3", "5"]);
 }
 
 /// Another role gets the server's own hint about which role may end the prepared transaction.
@@ -112,10 +96,7 @@ pub(crate) async fn another_role_is_told_who_may_commit() {
     participant.resource.tell(event.clone());
     let watch = participant.resource.watch();
     let failure = wait_until("it is rejected", async || watch.failure()).await;
-    assert!(
-        failure.contains("the user that prepared the transaction"),
-        "{failure}"
-    );
+    assert!(failure.contains("the user that prepared the transaction"), "{failure}");
     drop(participant);
     let mut participant = Participant::start(config).await;
     assert_eq!(participant.found_prepared().await, [transaction]);
@@ -136,11 +117,9 @@ pub(crate) async fn work_that_changes_its_role_can_be_committed() {
     config.user("app");
     let mut participant = Participant::start(config).await;
     participant.found_prepared().await;
-    for (sequence, set_role_sql) in [
-        (1, "SET LOCAL ROLE clerk"),
-        (2, "SET ROLE clerk"),
-        (3, "SELECT 1"),
-    ] {
+    for (sequence, set_role_sql) in
+        [(1, "SET LOCAL ROLE clerk"), (2, "SET ROLE clerk"), (3, "SELECT 1")]
+    {
         let work = format!("{set_role_sql}; INSERT INTO t VALUES ({sequence})");
         let vote = participant.prepare(sequence, &work).await;
         assert_eq!(vote, YES);
@@ -156,10 +135,8 @@ pub(crate) async fn work_that_changes_its_role_can_be_committed() {
 pub(crate) async fn text_arrives_unchanged_behind_a_pooler() {
     let server = Server::start(8).await;
     server.query("CREATE TABLE name (name text)").await;
-    let mut settings = Settings::new(
-        via_proxy(Fault::ChangeEncoding, &server),
-        consensus_core::ClusterId(7),
-    );
+    let mut settings =
+        Settings::new(via_proxy(Fault::ChangeEncoding, &server), consensus_core::ClusterId(7));
     settings.connections = 1;
     let mut participant = Participant::start_with(settings).await;
     participant.found_prepared().await;
@@ -185,10 +162,7 @@ pub(crate) async fn a_warning_of_a_deferred_trigger_rejects_nothing() {
         )
         .await;
     let mut participant = start_with_one_connection(&server).await;
-    assert_eq!(
-        participant.prepare(1, "INSERT INTO t VALUES (1)").await,
-        YES
-    );
+    assert_eq!(participant.prepare(1, "INSERT INTO t VALUES (1)").await, YES);
     participant.apply_outcome(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
 }

@@ -41,26 +41,12 @@ pub(crate) async fn a_resource_of_the_first_release_around_it_is_reported() {
         let settings = Settings::new(server.config(), ClusterId(cluster_id));
         Postgres::start(settings, SqlWork).await.unwrap()
     };
-    let databases = [
-        start_resource(7).await,
-        start_resource(8).await,
-        start_resource(9).await,
-    ];
+    let databases = [start_resource(7).await, start_resource(8).await, start_resource(9).await];
     let watches = databases.each_ref().map(Postgres::watch);
-    let [
-        unwrapped_database,
-        database_in_service,
-        database_in_resource,
-    ] = databases;
+    let [unwrapped_database, database_in_service, database_in_resource] = databases;
     start_service(service(unwrapped_database));
-    start_service(Stepping::new(
-        service(database_in_service),
-        Steps::default(),
-    ));
-    start_service(service(Stepping::new(
-        database_in_resource,
-        Steps::default(),
-    )));
+    start_service(Stepping::new(service(database_in_service), Steps::default()));
+    start_service(service(Stepping::new(database_in_resource, Steps::default())));
     // The wrapper is not reported as a failure, because a program may wait until there is none.
     assert!(watches.iter().all(|watch| watch.failure().is_none()));
     let [unwrapped_advice, service_advice, resource_advice] = watches.map(|watch| watch.advice());
@@ -97,9 +83,7 @@ pub(crate) async fn a_participant_that_gets_its_nodes_name_forgets_nothing() {
     let mut participant = Participant::start_as(2, server.config()).await;
     assert_eq!(participant.found_prepared().await, []);
     participant.resource.restore(checkpoint);
-    participant
-        .resource
-        .tell(Event::Commit { transaction, redo });
+    participant.resource.tell(Event::Commit { transaction, redo });
     let start_time_sql = "SELECT extract(epoch FROM pg_postmaster_start_time())";
     let server_start_time = server.query(start_time_sql).await;
     wait_until("they are looked for", async || {

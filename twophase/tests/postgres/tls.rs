@@ -36,56 +36,29 @@ pub(crate) async fn each_sslmode_verifies_what_it_promises() {
         (uncertified_host, "sslmode=require&channel_binding=require"),
         (uncertified_host, ""),
     ] {
-        assert_eq!(
-            connect(&url(host, query)).await,
-            Ok((true, false)),
-            "{query}"
-        );
+        assert_eq!(connect(&url(host, query)).await, Ok((true, false)), "{query}");
     }
     let mutual_tls_query =
         format!("{verify_full_query}&sslcert=DIR/client.pem&sslkey=DIR/client.key");
-    assert_eq!(
-        connect(&url(certified_host, &mutual_tls_query)).await,
-        Ok((true, true))
-    );
+    assert_eq!(connect(&url(certified_host, &mutual_tls_query)).await, Ok((true, true)));
     for (host, query, expected_error) in [
         (uncertified_host, verify_full_query, "not valid for name"),
-        (
-            certified_host,
-            "sslmode=verify-full&sslrootcert=DIR/other-ca.pem",
-            "UnknownIssuer",
-        ),
-        (
-            certified_host,
-            "sslmode=verify-ca&sslrootcert=DIR/other-ca.pem",
-            "UnknownIssuer",
-        ),
-        (
-            certified_host,
-            "sslmode=require&sslrootcert=DIR/other-ca.pem",
-            "UnknownIssuer",
-        ),
+        (certified_host, "sslmode=verify-full&sslrootcert=DIR/other-ca.pem", "UnknownIssuer"),
+        (certified_host, "sslmode=verify-ca&sslrootcert=DIR/other-ca.pem", "UnknownIssuer"),
+        (certified_host, "sslmode=require&sslrootcert=DIR/other-ca.pem", "UnknownIssuer"),
         (certified_host, "sslmode=disable", "pg_hba.conf"),
     ] {
         let message = connect(&url(host, query)).await.unwrap_err();
         // If `localhost` also resolves to ::1, the error may be that of the address tried last.
         let is_other_address = host == uncertified_host && message.contains("error connecting");
-        assert!(
-            message.contains(expected_error) || is_other_address,
-            "{query}: {message}"
-        );
+        assert!(message.contains(expected_error) || is_other_address, "{query}: {message}");
     }
 
     let (config, tls) = postgres::parse(&url(certified_host, &mutual_tls_query)).unwrap();
     let settings = Settings::new(config, ClusterId(7));
     // A constructor without a connector must not fall back to plain text.
-    let plain_text_error = Postgres::start(settings.clone(), SqlWork)
-        .await
-        .unwrap_err();
-    assert!(
-        plain_text_error.to_string().contains("TLS"),
-        "{plain_text_error}"
-    );
+    let plain_text_error = Postgres::start(settings.clone(), SqlWork).await.unwrap_err();
+    assert!(plain_text_error.to_string().contains("TLS"), "{plain_text_error}");
     // The connector picks up renewed files.
     certificates::write(server.socket_dir());
     server.process_mut().stop_with_signal("-INT");
@@ -93,10 +66,7 @@ pub(crate) async fn each_sslmode_verifies_what_it_promises() {
     let start_result = Postgres::start_as_with(NodeId(2), settings, SqlWork, tls).await;
     let mut participant = Participant::new(start_result.unwrap());
     participant.found_prepared().await;
-    assert_eq!(
-        participant.prepare(1, "INSERT INTO t VALUES (1)").await,
-        YES
-    );
+    assert_eq!(participant.prepare(1, "INSERT INTO t VALUES (1)").await, YES);
     participant.apply_outcome(commit(1)).await;
     assert_eq!(server.query("SELECT id FROM t").await, ["1"]);
 }
@@ -118,18 +88,9 @@ pub(crate) async fn self_signed_and_old_certificates_work_or_name_the_remedy() {
     type Case = (fn(&mut CertificateParams), [Result<(), &'static str>; 2]);
     let cases: [Case; 5] = [
         (|_| {}, [Ok(()), Err("subjectAltName")]),
-        (
-            |params| params.subject_alt_names.clear(),
-            [Err("subjectAltName"), Ok(())],
-        ),
-        (
-            |params| params.not_after = date_time_ymd(2001, 1, 1),
-            [Err("renew"); 2],
-        ),
-        (
-            |params| params.not_before = date_time_ymd(3001, 1, 1),
-            [Err("clock"); 2],
-        ),
+        (|params| params.subject_alt_names.clear(), [Err("subjectAltName"), Ok(())]),
+        (|params| params.not_after = date_time_ymd(2001, 1, 1), [Err("renew"); 2]),
+        (|params| params.not_before = date_time_ymd(3001, 1, 1), [Err("clock"); 2]),
         (
             |params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth],
             [Err("serverAuth"); 2],
@@ -161,10 +122,7 @@ pub(crate) async fn self_signed_and_old_certificates_work_or_name_the_remedy() {
             Ok(()),
         )
         .await;
-        assert_connect_result(
-            "sslmode=verify-ca sslrootcert=DIR/ca.pem",
-            Err("X.509 version 3"),
-        )
-        .await;
+        assert_connect_result("sslmode=verify-ca sslrootcert=DIR/ca.pem", Err("X.509 version 3"))
+            .await;
     }
 }

@@ -97,16 +97,13 @@ pub(crate) async fn the_coordinator_is_lost_for_good() {
     let mut bank = start_bank().await;
     spawn_payment(&bank, "food").await.unwrap();
     // Wait until both databases have applied it, or it could be mistaken for the next one.
-    bank.assert_payments(&[("food".to_owned(), 10)].into())
-        .await;
+    bank.assert_payments(&[("food".to_owned(), 10)].into()).await;
     bank.kill(Victim::Node(COORDINATOR));
     let payment = spawn_payment(&bank, "rent");
     wait_until("both are in doubt", async || {
         let has_coordinator_exited = bank.nodes.has_ended(COORDINATOR);
-        let prepared_counts = (
-            bank.payer.prepared_count().await,
-            bank.payee.prepared_count().await,
-        );
+        let prepared_counts =
+            (bank.payer.prepared_count().await, bank.payee.prepared_count().await);
         if has_coordinator_exited && prepared_counts == (0, 0) {
             // The coordinator dies before any participant receives a decision. The first decision
             // may be an abort, while the nodes are connecting.
@@ -123,10 +120,8 @@ pub(crate) async fn the_coordinator_is_lost_for_good() {
         assert_eq!(bank.nodes.ask(&settle_args), Ok(String::new()));
     }
     wait_until("nothing is prepared", async || {
-        let prepared_counts = (
-            bank.payer.prepared_count().await,
-            bank.payee.prepared_count().await,
-        );
+        let prepared_counts =
+            (bank.payer.prepared_count().await, bank.payee.prepared_count().await);
         (prepared_counts == (0, 0)).then_some(())
     })
     .await;
@@ -151,10 +146,6 @@ pub(crate) async fn the_coordinator_is_lost_for_good() {
     bank.assert_payments(&payments.into()).await;
     for node in ["2", "3"] {
         let in_doubt_listing = bank.nodes.ask(&["in-doubt", node]);
-        assert_eq!(
-            in_doubt_listing,
-            Ok(String::new()),
-            "it knows the old cluster's"
-        );
+        assert_eq!(in_doubt_listing, Ok(String::new()), "it knows the old cluster's");
     }
 }

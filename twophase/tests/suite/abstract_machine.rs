@@ -109,16 +109,10 @@ impl Model for TwoPhaseModel {
                     && state.managers.contains(&ManagerState::Aborted))
             }),
             Property::sometimes("commits", |_, state: &State| {
-                state
-                    .managers
-                    .iter()
-                    .all(|manager| *manager == ManagerState::Committed)
+                state.managers.iter().all(|manager| *manager == ManagerState::Committed)
             }),
             Property::sometimes("aborts", |_, state: &State| {
-                state
-                    .managers
-                    .iter()
-                    .all(|manager| *manager == ManagerState::Aborted)
+                state.managers.iter().all(|manager| *manager == ManagerState::Aborted)
             }),
         ]
     }
@@ -129,16 +123,8 @@ impl Model for TwoPhaseModel {
 #[test]
 fn the_state_count_matches_the_tla_model() {
     for (manager_count, state_count) in [(3, 288), (5, 8_832), (7, 296_448)] {
-        let checker = TwoPhaseModel(manager_count)
-            .checker()
-            .threads(2)
-            .spawn_bfs()
-            .join();
+        let checker = TwoPhaseModel(manager_count).checker().threads(2).spawn_bfs().join();
         checker.assert_properties();
-        assert_eq!(
-            checker.unique_state_count(),
-            state_count,
-            "{manager_count} managers"
-        );
+        assert_eq!(checker.unique_state_count(), state_count, "{manager_count} managers");
     }
 }

@@ -19,11 +19,7 @@ fn an_undecodable_checkpoint_stops_the_bank() {
         let reason = Service::<TwoPhase>::failure(&service).expect("the node must stop");
         assert!(reason.contains("keep the data directory"), "{reason}");
 
-        let transaction = Transaction {
-            coordinator: NodeId(1),
-            boot: Boot(1),
-            sequence: 1,
-        };
+        let transaction = Transaction { coordinator: NodeId(1), boot: Boot(1), sequence: 1 };
         service.event(Time::ZERO, Event::Abort { transaction }, &mut outbox);
         assert!(outbox.requests.is_empty());
     }

@@ -6,10 +6,7 @@ use twophase::{Options, Presumption, Record, Timer, TwoPhase};
 
 /// The variants in which a read-only participant takes part in the second phase.
 fn options_without_read_only_optimization() -> [Options; 2] {
-    let options = Options {
-        read_only: false,
-        ..Options::default()
-    };
+    let options = Options { read_only: false, ..Options::default() };
     [options, options_for(Presumption::Nothing)]
 }
 

@@ -25,9 +25,7 @@ impl PlannedVote {
     fn vote(self) -> Vote {
         match self {
             Self::Yes => Vote::Yes { redo: Bytes::new() },
-            Self::No => Vote::No {
-                reason: Bytes::new(),
-            },
+            Self::No => Vote::No { reason: Bytes::new() },
             Self::ReadOnly => Vote::ReadOnly,
         }
     }
@@ -52,20 +50,14 @@ fn measure_cost(node_count: usize, options: Options, votes: &[(u16, PlannedVote)
         settle: MESSAGE_DELAY * 50,
         ..Laboratory::default()
     };
-    let votes = votes
-        .iter()
-        .map(|(node, planned_vote)| (NodeId(*node), planned_vote.vote()));
+    let votes = votes.iter().map(|(node, planned_vote)| (NodeId(*node), planned_vote.vote()));
     let votes: Vec<_> = votes.collect();
-    laboratory
-        .transact::<TwoPhase>(&votes)
-        .expect("nothing stands in the way")
+    laboratory.transact::<TwoPhase>(&votes).expect("nothing stands in the way")
 }
 
 fn costs_per_node(cost: &Bill) -> Vec<NodeCost> {
-    let costs = cost
-        .counts
-        .iter()
-        .map(|counts| node_cost(counts.records, counts.forced, counts.messages));
+    let costs =
+        cost.counts.iter().map(|counts| node_cost(counts.records, counts.forced, counts.messages));
     costs.collect()
 }
 
@@ -80,21 +72,13 @@ fn delays_and_syncs(elapsed: Duration) -> (u128, u128) {
 
 /// Node 1 coordinates and takes no part; nodes 2 to N+1 do.
 fn cost_with_separate_coordinator(presumption: Presumption, votes: &[PlannedVote]) -> Bill {
-    let options = Options {
-        presumption,
-        one_phase: false,
-        ..Options::default()
-    };
+    let options = Options { presumption, one_phase: false, ..Options::default() };
     let votes: Vec<_> = (2..).zip(votes.iter().copied()).collect();
     measure_cost(votes.len() + 1, options, &votes)
 }
 
 fn node_cost(records: u64, forced: u64, messages_sent: u64) -> NodeCost {
-    NodeCost {
-        records,
-        forced,
-        messages_sent,
-    }
+    NodeCost { records, forced, messages_sent }
 }
 
 /// Checks each node's records, forced records and messages against [Mohan86] and
@@ -108,15 +92,8 @@ fn assert_costs(
     let cost = cost_with_separate_coordinator(presumption, votes);
     println!("{presumption:?} {votes:?}: {cost:?}");
     let node_costs = costs_per_node(&cost);
-    assert_eq!(
-        node_costs[0], coordinator_cost,
-        "coordinator, {presumption:?} {votes:?}"
-    );
-    assert_eq!(
-        node_costs[1..],
-        *participant_costs,
-        "{presumption:?} {votes:?}"
-    );
+    assert_eq!(node_costs[0], coordinator_cost, "coordinator, {presumption:?} {votes:?}");
+    assert_eq!(node_costs[1..], *participant_costs, "{presumption:?} {votes:?}");
 }
 
 /// All participants commit updates. Each receives 2 messages and sends 2, or 1 if commit is presumed.
@@ -159,25 +136,10 @@ fn an_abort_has_the_cost_of_its_presumption() {
         ]
     };
     // The coordinator writes nothing and forgets immediately; there is no acknowledgement.
-    assert_costs(
-        Presumption::Abort,
-        &votes,
-        node_cost(0, 0, 5),
-        &participant_costs(2, 1, 1),
-    );
+    assert_costs(Presumption::Abort, &votes, node_cost(0, 0, 5), &participant_costs(2, 1, 1));
     // `Collecting` is forced, the abort and `End` are lazy, and participants acknowledge.
-    assert_costs(
-        Presumption::Commit,
-        &votes,
-        node_cost(3, 1, 5),
-        &participant_costs(2, 2, 2),
-    );
-    assert_costs(
-        Presumption::Nothing,
-        &votes,
-        node_cost(2, 1, 5),
-        &participant_costs(2, 2, 2),
-    );
+    assert_costs(Presumption::Commit, &votes, node_cost(3, 1, 5), &participant_costs(2, 2, 2));
+    assert_costs(Presumption::Nothing, &votes, node_cost(2, 1, 5), &participant_costs(2, 2, 2));
 }
 
 /// A read-only participant has no second phase; if all are, there is nothing to write but *collecting*
@@ -199,25 +161,10 @@ fn a_read_only_participant_costs_one_message() {
         &[node_cost(2, 1, 1), read_only_cost],
     );
     // Presumed nothing has no read-only optimization.
-    assert_costs(
-        Presumption::Nothing,
-        &mixed_votes,
-        node_cost(2, 1, 4),
-        &[node_cost(2, 2, 2); 2],
-    );
+    assert_costs(Presumption::Nothing, &mixed_votes, node_cost(2, 1, 4), &[node_cost(2, 2, 2); 2]);
     let all_read_only = [PlannedVote::ReadOnly; 3];
-    assert_costs(
-        Presumption::Abort,
-        &all_read_only,
-        node_cost(0, 0, 3),
-        &[read_only_cost; 3],
-    );
-    assert_costs(
-        Presumption::Commit,
-        &all_read_only,
-        node_cost(2, 1, 3),
-        &[read_only_cost; 3],
-    );
+    assert_costs(Presumption::Abort, &all_read_only, node_cost(0, 0, 3), &[read_only_cost; 3]);
+    assert_costs(Presumption::Commit, &all_read_only, node_cost(2, 1, 3), &[read_only_cost; 3]);
 }
 
 /// The textbook: 3N messages until all know the outcome and 4N with acknowledgements; the
@@ -236,10 +183,7 @@ fn a_separate_coordinator_takes_three_delays_and_four_messages_per_participant()
         // N prepared records and the decision, two of them one after the other.
         assert_eq!(cost.writes_answered, participant_count as u64 + 1);
         assert_eq!(
-            (
-                delays_and_syncs(cost.answered),
-                delays_and_syncs(cost.known)
-            ),
+            (delays_and_syncs(cost.answered), delays_and_syncs(cost.known)),
             ((2, 2), (3, 3))
         );
         assert_eq!(cost.messages_known, 3 * participant_count as u64);
@@ -252,18 +196,13 @@ fn a_separate_coordinator_takes_three_delays_and_four_messages_per_participant()
 #[test]
 fn the_co_located_cost_matches_gray_and_lamport() {
     for participant_count in [3u16, 5, 7] {
-        let votes: Vec<_> = (1..=participant_count)
-            .map(|node| (node, PlannedVote::Yes))
-            .collect();
+        let votes: Vec<_> = (1..=participant_count).map(|node| (node, PlannedVote::Yes)).collect();
         let cost = measure_cost(participant_count.into(), Options::default(), &votes);
         let participant_count = u64::from(participant_count);
         println!("{participant_count} nodes: {cost:?}");
         assert_eq!(cost.outcome, Some(Outcome::Commit));
         assert_eq!(
-            (
-                delays_and_syncs(cost.answered),
-                delays_and_syncs(cost.known)
-            ),
+            (delays_and_syncs(cost.answered), delays_and_syncs(cost.known)),
             ((2, 2), (3, 3))
         );
         assert_eq!(cost.writes_answered, participant_count + 1);
@@ -278,9 +217,6 @@ fn the_co_located_cost_matches_gray_and_lamport() {
 fn one_phase_costs_one_message_each_way() {
     let cost = measure_cost(2, Options::default(), &[(2, PlannedVote::Yes)]);
     assert_eq!(cost.outcome, Some(Outcome::Commit));
-    assert_eq!(
-        costs_per_node(&cost),
-        [node_cost(0, 0, 1), node_cost(1, 1, 1)]
-    );
+    assert_eq!(costs_per_node(&cost), [node_cost(0, 0, 1), node_cost(1, 1, 1)]);
     assert_eq!(delays_and_syncs(cost.answered), (2, 1));
 }

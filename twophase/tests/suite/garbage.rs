@@ -52,15 +52,10 @@ fn decide_heuristically_at_node_2(
     let is_prepare = |message: &Message| matches!(message, Message::Prepare { transaction: t, .. } if *t == transaction);
     let prepare_position =
         (cluster.network.iter()).position(|(_, to, message)| *to == 2 && is_prepare(message));
-    let (_, _, message) = cluster
-        .network
-        .remove(prepare_position.expect("it is asked"));
+    let (_, _, message) = cluster.network.remove(prepare_position.expect("it is asked"));
     let from = NodeId(1);
     cluster.input(2, Input::Receive { from, message });
-    let decide_request = Request::DecideByHand {
-        transaction,
-        outcome,
-    };
+    let decide_request = Request::DecideByHand { transaction, outcome };
     cluster.input(2, Input::Request(decide_request));
     transaction
 }
@@ -124,10 +119,7 @@ fn a_wrong_heuristic_decision_is_not_reported_as_the_outcome_after_reclaiming() 
     cluster.input(2, Input::Timer(Timer::Outcome(transaction)));
     cluster.settle();
     assert_eq!(cluster.node(2).protocol.status().damage, 1);
-    cluster.input(
-        2,
-        Input::Request(Request::AcknowledgeDamage { transaction }),
-    );
+    cluster.input(2, Input::Request(Request::AcknowledgeDamage { transaction }));
     let old_log = cluster.node(2).disk.clone();
     rewrite_log(&mut cluster, 2);
     let rewritten_log = cluster.node(2).disk.clone();
@@ -141,30 +133,20 @@ fn a_wrong_heuristic_decision_is_not_reported_as_the_outcome_after_reclaiming() 
         cluster.node(2).disk = log;
         cluster.crash(2);
         cluster.settle();
-        assert_ne!(
-            outcome_reported_by_2(&mut cluster, transaction),
-            Some(Outcome::Commit)
-        );
+        assert_ne!(outcome_reported_by_2(&mut cluster, transaction), Some(Outcome::Commit));
     }
 }
 
 /// Node 2's response to another participant that asks it for the outcome.
 fn outcome_reported_by_2(cluster: &mut Cluster, transaction: Transaction) -> Option<Outcome> {
     let (presumption, boot, from) = (Presumption::Abort, Boot(1), NodeId(3));
-    let message = Message::Inquire {
-        transaction,
-        presumption,
-        boot,
-    };
+    let message = Message::Inquire { transaction, presumption, boot };
     cluster.network.clear();
     cluster.input(2, Input::Receive { from, message });
-    cluster
-        .network
-        .drain(..)
-        .find_map(|(_, _, message)| match message {
-            Message::Decision { outcome, .. } => Some(outcome),
-            _ => None,
-        })
+    cluster.network.drain(..).find_map(|(_, _, message)| match message {
+        Message::Decision { outcome, .. } => Some(outcome),
+        _ => None,
+    })
 }
 
 /// A heuristic commit is not reported to other nodes before the true outcome is known either. It is
@@ -178,11 +160,7 @@ fn a_heuristic_decision_without_a_known_outcome_stays_heuristic_after_reclaiming
     let undelivered_messages: Vec<_> = cluster.network.drain(..).collect();
     rewrite_log(&mut cluster, 2);
     cluster.crash(2);
-    assert_eq!(
-        cluster.outcome(2, transaction),
-        Some(Outcome::Commit),
-        "it is rebuilt"
-    );
+    assert_eq!(cluster.outcome(2, transaction), Some(Outcome::Commit), "it is rebuilt");
     assert_eq!(outcome_reported_by_2(&mut cluster, transaction), None);
     cluster.network.extend(undelivered_messages);
     cluster.settle();
@@ -220,26 +198,16 @@ fn a_heuristic_commit_that_a_checkpoint_covers_is_not_redelivered_after_reclaimi
             expected_damage_count,
             "{actual_outcome:?}"
         );
-        assert_eq!(
-            cluster.node(2).protocol.status().in_doubt,
-            [],
-            "{actual_outcome:?}"
-        );
+        assert_eq!(cluster.node(2).protocol.status().in_doubt, [], "{actual_outcome:?}");
     }
 }
 
 /// No heuristic decision is lost between two steps if the log is rewritten a record at a time.
 #[test]
 fn every_heuristic_decision_is_remembered_however_small_the_steps_are() {
-    let options = Options {
-        reclaim_step: 1,
-        ..Options::default()
-    };
+    let options = Options { reclaim_step: 1, ..Options::default() };
     let mut cluster = cluster(3, &options);
-    let second_transaction = Transaction {
-        sequence: 2,
-        ..first(1)
-    };
+    let second_transaction = Transaction { sequence: 2, ..first(1) };
     cluster.begin(1, &[1, 2, 3]);
     cluster.begin(2, &[1, 2, 3]);
     for transaction in [first(1), second_transaction] {
@@ -254,11 +222,7 @@ fn every_heuristic_decision_is_remembered_however_small_the_steps_are() {
         cluster.input(2, Input::Timer(Timer::Outcome(transaction)));
         cluster.settle();
     }
-    assert_eq!(
-        cluster.node(2).protocol.status().damage,
-        2,
-        "all else committed"
-    );
+    assert_eq!(cluster.node(2).protocol.status().damage, 2, "all else committed");
 }
 
 /// The only participant's commit is the decision. A coordinator that has not received it gets the
@@ -277,18 +241,11 @@ fn a_decision_of_the_only_participant_is_kept_until_its_coordinator_moves_on() {
         rewrite_log(&mut cluster, 2);
         cluster.crash(2);
         cluster.network.clear();
-        assert_eq!(
-            cluster.outcome(2, transaction),
-            None,
-            "the checkpoint covers it"
-        );
+        assert_eq!(cluster.outcome(2, transaction), None, "the checkpoint covers it");
     }
     cluster.input(1, Input::Timer(Timer::Votes(transaction)));
     cluster.settle();
-    assert_eq!(
-        cluster.answer(1),
-        Some((Outcome::Commit, AbortReason::None))
-    );
+    assert_eq!(cluster.answer(1), Some((Outcome::Commit, AbortReason::None)));
     // The next transaction shows that the coordinator has forgotten this one, so the record may be
     // dropped.
     cluster.begin(2, &[2]);
@@ -351,10 +308,7 @@ fn a_presumed_abort_is_redelivered_after_a_restart() {
 fn a_request_with_the_watermark_of_another_coordinator_is_dropped() {
     let mut cluster = cluster(3, &Options::default());
     let (from, transaction) = (NodeId(1), first(1));
-    let oldest_live = Transaction {
-        coordinator: NodeId(3),
-        ..transaction
-    };
+    let oldest_live = Transaction { coordinator: NodeId(3), ..transaction };
     let messages = [
         Message::Prepare {
             transaction,
@@ -363,12 +317,7 @@ fn a_request_with_the_watermark_of_another_coordinator_is_dropped() {
             presumption: Presumption::Abort,
             oldest_live,
         },
-        Message::CommitOnePhase {
-            transaction,
-            work: Bytes::new(),
-            boot: Boot(1),
-            oldest_live,
-        },
+        Message::CommitOnePhase { transaction, work: Bytes::new(), boot: Boot(1), oldest_live },
     ];
     for message in messages {
         cluster.input(2, Input::Receive { from, message });
@@ -379,10 +328,7 @@ fn a_request_with_the_watermark_of_another_coordinator_is_dropped() {
 
 #[test]
 fn the_largest_span_limit_does_not_overflow() {
-    let options = Options {
-        span_max: u64::MAX,
-        ..Options::default()
-    };
+    let options = Options { span_max: u64::MAX, ..Options::default() };
     let mut cluster = cluster(3, &options);
     cluster.begin(1, &[1, 2, 3]);
     cluster.settle();

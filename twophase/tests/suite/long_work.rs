@@ -48,10 +48,7 @@ fn slow_cluster() -> Cluster {
 
 fn run_until(cluster: &mut Cluster, condition: impl Fn(&Cluster) -> bool) {
     while !condition(cluster) {
-        assert!(
-            cluster.advance(Time::ZERO + Duration::from_secs(600)),
-            "no progress"
-        );
+        assert!(cluster.advance(Time::ZERO + Duration::from_secs(600)), "no progress");
     }
 }
 
@@ -60,10 +57,7 @@ fn work_messages_sent(cluster: &Cluster) -> usize {
     let messages = cluster.sent.iter().map(|(.., message)| message);
     messages
         .filter(|message| {
-            matches!(
-                message,
-                Message::Prepare { .. } | Message::CommitOnePhase { .. }
-            )
+            matches!(message, Message::Prepare { .. } | Message::CommitOnePhase { .. })
         })
         .count()
 }
@@ -120,9 +114,7 @@ fn large_work_is_resent_when_a_lost_connection_is_restored() {
         let (token, work) = (Token(1), large_work(participants));
         let begin_request = Request::Begin { token, work };
         cluster.ask(1, begin_request);
-        run_until(&mut cluster, |c| {
-            work_messages_sent(c) >= participants.len()
-        });
+        run_until(&mut cluster, |c| work_messages_sent(c) >= participants.len());
         cluster.disconnect(disconnected_node.0);
         cluster.input(1, Input::Unreachable(disconnected_node));
         run_until(&mut cluster, |c| !outcomes(c).is_empty());

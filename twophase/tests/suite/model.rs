@@ -12,12 +12,7 @@ use consensus_core::{
 use twophase::{Options, Presumption, TwoPhase};
 
 fn options(presumption: Presumption) -> Options {
-    Options {
-        presumption,
-        remembered_max: 0,
-        vote_rounds: 1,
-        ..Options::default()
-    }
+    Options { presumption, remembered_max: 0, vote_rounds: 1, ..Options::default() }
 }
 
 /// A cluster whose coordinator is node 1.
@@ -31,11 +26,8 @@ fn explore(
     world.expect("the options fit").explore()
 }
 
-const PRESUMPTIONS: [Presumption; 3] = [
-    Presumption::Abort,
-    Presumption::Commit,
-    Presumption::Nothing,
-];
+const PRESUMPTIONS: [Presumption; 3] =
+    [Presumption::Abort, Presumption::Commit, Presumption::Nothing];
 
 const ONE_CRASH_BOUNDS: Bounds = Bounds {
     crashes: 1,
@@ -60,10 +52,7 @@ fn agreement_holds_through_a_crash_and_a_timeout() {
 #[test]
 fn agreement_holds_among_three_nodes() {
     for presumption in PRESUMPTIONS {
-        let bounds = Bounds {
-            crashes: 0,
-            ..ONE_CRASH_BOUNDS
-        };
+        let bounds = Bounds { crashes: 0, ..ONE_CRASH_BOUNDS };
         let requests = [begin(1, &[2, 3]), yes(2), yes(3)];
         let report = explore(&options(presumption), 3, bounds, &requests);
         report.assert_complete(&format!("{presumption:?}"), 1_000, &[]);
@@ -74,11 +63,7 @@ fn agreement_holds_among_three_nodes() {
 #[test]
 fn a_no_aborts_although_messages_repeat_and_a_node_crashes() {
     for presumption in PRESUMPTIONS {
-        let bounds = Bounds {
-            alarms: 0,
-            repeats: 1,
-            ..ONE_CRASH_BOUNDS
-        };
+        let bounds = Bounds { alarms: 0, repeats: 1, ..ONE_CRASH_BOUNDS };
         let requests = [begin(1, &[1, 2]), yes(1), no(2)];
         let report = explore(&options(presumption), 2, bounds, &requests);
         report.assert_complete(&format!("{presumption:?}"), 500, &["committed"]);
@@ -89,11 +74,7 @@ fn a_no_aborts_although_messages_repeat_and_a_node_crashes() {
 #[test]
 fn agreement_holds_although_a_log_is_rewritten() {
     for presumption in PRESUMPTIONS {
-        let bounds = Bounds {
-            alarms: 0,
-            reclaims: 1,
-            ..ONE_CRASH_BOUNDS
-        };
+        let bounds = Bounds { alarms: 0, reclaims: 1, ..ONE_CRASH_BOUNDS };
         let requests = [begin(1, &[1, 2]), yes(1), yes(2)];
         let report = explore(&options(presumption), 2, bounds, &requests);
         report.assert_complete(&format!("{presumption:?}"), 1_000, &[]);
@@ -105,11 +86,7 @@ fn agreement_holds_although_a_log_is_rewritten() {
 #[test]
 fn one_phase_has_one_outcome_through_a_crash() {
     for (repeats, reclaims) in [(1, 0), (0, 1)] {
-        let bounds = Bounds {
-            repeats,
-            reclaims,
-            ..ONE_CRASH_BOUNDS
-        };
+        let bounds = Bounds { repeats, reclaims, ..ONE_CRASH_BOUNDS };
         let requests = [begin(1, &[2]), yes(2), done(2)];
         let report = explore(&options(Presumption::Abort), 2, bounds, &requests);
         report.assert_complete("one phase", 200, &[]);
@@ -131,10 +108,7 @@ mod planted {
         bounds: Bounds,
         requests: &[(NodeId, Request)],
     ) {
-        let options = Options {
-            fault: Some(planted_bug),
-            ..options(presumption)
-        };
+        let options = Options { fault: Some(planted_bug), ..options(presumption) };
         let highest_node = requests.iter().map(|(node, _)| node.0).max();
         let node_count = highest_node.unwrap_or_default();
         let report = explore(&options, node_count, bounds, requests);
@@ -167,12 +141,7 @@ mod planted {
     #[test]
     fn an_outcome_reported_to_a_client_before_the_sync_is_found() {
         let requests = [begin(1, &[1, 2]), yes(1), yes(2)];
-        assert_bug_found(
-            PlantedBug::WrongEarly,
-            Presumption::Abort,
-            ONE_CRASH_BOUNDS,
-            &requests,
-        );
+        assert_bug_found(PlantedBug::WrongEarly, Presumption::Abort, ONE_CRASH_BOUNDS, &requests);
     }
 
     #[test]
@@ -189,50 +158,21 @@ mod planted {
     #[test]
     fn a_commit_forgotten_early_is_found() {
         let requests = [begin(1, &[2, 3]), yes(2), yes(3), done(2)];
-        let bounds = Bounds {
-            crashes: 0,
-            alarms: 0,
-            ..ONE_CRASH_BOUNDS
-        };
-        assert_bug_found(
-            PlantedBug::ForgetsEarly,
-            Presumption::Abort,
-            bounds,
-            &requests,
-        );
+        let bounds = Bounds { crashes: 0, alarms: 0, ..ONE_CRASH_BOUNDS };
+        assert_bug_found(PlantedBug::ForgetsEarly, Presumption::Abort, bounds, &requests);
     }
 
     #[test]
     fn an_abort_after_a_timeout_is_found() {
         let requests = [begin(1, &[1, 2]), yes(1), yes(2)];
-        let bounds = Bounds {
-            crashes: 0,
-            alarms: 2,
-            ..ONE_CRASH_BOUNDS
-        };
-        assert_bug_found(
-            PlantedBug::InDoubtTimesOut,
-            Presumption::Abort,
-            bounds,
-            &requests,
-        );
+        let bounds = Bounds { crashes: 0, alarms: 2, ..ONE_CRASH_BOUNDS };
+        assert_bug_found(PlantedBug::InDoubtTimesOut, Presumption::Abort, bounds, &requests);
     }
 
     #[test]
     fn an_id_used_again_is_found() {
         let abort_request = (NodeId(1), Request::Abort { transaction: T });
-        let requests = [
-            begin(1, &[1, 2]),
-            abort_request,
-            yes(1),
-            yes(2),
-            begin(2, &[1, 2]),
-        ];
-        assert_bug_found(
-            PlantedBug::IdReused,
-            Presumption::Abort,
-            ONE_CRASH_BOUNDS,
-            &requests,
-        );
+        let requests = [begin(1, &[1, 2]), abort_request, yes(1), yes(2), begin(2, &[1, 2])];
+        assert_bug_found(PlantedBug::IdReused, Presumption::Abort, ONE_CRASH_BOUNDS, &requests);
     }
 }

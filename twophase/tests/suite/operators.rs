@@ -30,10 +30,7 @@ fn a_heuristic_decision_is_acknowledged_when_it_is_on_disk() {
         id: CallId(1),
         client: ClientId(1),
         sequence: Sequence(1),
-        body: encode(&Ask::DecideByHand {
-            transaction,
-            outcome,
-        }),
+        body: encode(&Ask::DecideByHand { transaction, outcome }),
     };
     service.call(Time::ZERO, call, &mut outbox);
     assert_eq!(outbox.answers, []);

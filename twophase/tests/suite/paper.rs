@@ -16,10 +16,7 @@ fn a_transaction_that_waits_for_a_coordinator_is_shown_as_in_doubt() {
     cluster.begin(1, &[1, 2, 3]);
     while cluster.deliver_to(2) {}
     let unresolved_before = cluster.node(2).protocol.unresolved().expect("it commits");
-    assert_eq!(
-        (unresolved_before.in_doubt, unresolved_before.damage),
-        (1, 0)
-    );
+    assert_eq!((unresolved_before.in_doubt, unresolved_before.damage), (1, 0));
     assert!(unresolved_before.since.is_some());
     cluster.settle();
     let unresolved = cluster.node(2).protocol.unresolved().expect("it commits");
@@ -33,23 +30,11 @@ fn a_transaction_that_an_operator_decided_is_no_longer_listed_as_in_doubt() {
     cluster.begin(1, &[1, 2, 3]);
     cluster.begin(2, &[1, 2, 3]);
     while cluster.deliver_to(2) {}
-    let [
-        decided_transaction,
-        undecided_transaction,
-        unknown_transaction,
-    ] = [1, 2, 9].map(|sequence| Transaction {
-        sequence,
-        ..first(1)
-    });
+    let [decided_transaction, undecided_transaction, unknown_transaction] =
+        [1, 2, 9].map(|sequence| Transaction { sequence, ..first(1) });
     for transaction in [decided_transaction, unknown_transaction] {
         let outcome = Outcome::Commit;
-        cluster.ask(
-            2,
-            Request::DecideByHand {
-                transaction,
-                outcome,
-            },
-        );
+        cluster.ask(2, Request::DecideByHand { transaction, outcome });
     }
     let token = Token(7);
     cluster.ask(2, Request::ListInDoubt { token });
@@ -74,11 +59,7 @@ fn a_transaction_that_an_operator_decided_is_no_longer_listed_as_in_doubt() {
         (vec![undecided_transaction], vec![undecided_transaction])
     );
     let status = cluster.node(2).protocol.status();
-    assert_eq!(
-        status.in_doubt.len(),
-        2,
-        "its true outcome is still missing"
-    );
+    assert_eq!(status.in_doubt.len(), 2, "its true outcome is still missing");
 }
 
 /// TP-18: a timeout after the last yes vote is ignored, and so is a yes vote after the timeout.
@@ -86,10 +67,7 @@ fn a_transaction_that_an_operator_decided_is_no_longer_listed_as_in_doubt() {
 fn tp18_a_timeout_and_the_last_yes_race_in_both_orders() {
     for presumption in ALL_PRESUMPTIONS {
         for vote_is_first in [true, false] {
-            let options = Options {
-                vote_rounds: 1,
-                ..options_for(presumption)
-            };
+            let options = Options { vote_rounds: 1, ..options_for(presumption) };
             let mut cluster = cluster(3, &options);
             cluster.begin(1, &[2, 3]);
             while cluster.deliver_to(2) || cluster.deliver_to(3) {}
@@ -109,11 +87,7 @@ fn tp18_a_timeout_and_the_last_yes_race_in_both_orders() {
             };
             assert_eq!(cluster.answer(1).map(|(outcome, _)| outcome), Some(outcome));
             for node in [2, 3] {
-                assert_eq!(
-                    cluster.outcome(node, first(1)),
-                    Some(outcome),
-                    "{presumption:?}"
-                );
+                assert_eq!(cluster.outcome(node, first(1)), Some(outcome), "{presumption:?}");
             }
         }
     }
@@ -125,20 +99,13 @@ fn an_invalid_transaction_is_rejected() {
     let mut cluster = cluster(3, &Options::default());
     for (token, nodes) in [(1, &[][..]), (2, &[2, 2][..]), (3, &[2, 9][..])] {
         cluster.begin(token, nodes);
-        let rejection = Event::Rejected {
-            token: Token(token),
-            reason: Reason::BadParticipants,
-        };
+        let rejection = Event::Rejected { token: Token(token), reason: Reason::BadParticipants };
         assert!(cluster.node(1).events.contains(&rejection), "{nodes:?}");
     }
     let (token, work) = (Token(4), vec![(NodeId(1), Bytes::new())]);
     cluster.input(2, Input::Request(Request::Begin { token, work }));
-    let rejection = Event::Rejected {
-        token,
-        reason: Reason::NotCoordinator {
-            hint: Some(NodeId(1)),
-        },
-    };
+    let rejection =
+        Event::Rejected { token, reason: Reason::NotCoordinator { hint: Some(NodeId(1)) } };
     assert!(cluster.node(2).events.contains(&rejection));
 }
 
@@ -170,11 +137,7 @@ fn two_phase_messages_and_records_round_trip() {
             presumption: Presumption::Nothing,
             oldest_live: transaction,
         },
-        Message::Vote {
-            transaction,
-            vote: twophase::Ballot::No("why".into()),
-            boot: Boot(2),
-        },
+        Message::Vote { transaction, vote: twophase::Ballot::No("why".into()), boot: Boot(2) },
         Message::Decision {
             transaction,
             outcome: Outcome::Abort,

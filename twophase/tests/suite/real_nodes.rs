@@ -131,10 +131,7 @@ impl Resource for UniqueNameResource {
 
     fn tell(&mut self, event: Event) {
         let mut state = self.state();
-        if state
-            .should_hold
-            .is_some_and(|should_hold| should_hold(&event))
-        {
+        if state.should_hold.is_some_and(|should_hold| should_hold(&event)) {
             state.held_events.push(event);
         } else {
             state.handle(event);
@@ -178,9 +175,7 @@ impl TestCluster {
         };
         let gated_resource = cluster.gated_resource.clone();
         cluster.start_node(COORDINATOR, NoResource::default()).await;
-        cluster
-            .start_node(FIRST_PARTICIPANT, UniqueNameResource::default())
-            .await;
+        cluster.start_node(FIRST_PARTICIPANT, UniqueNameResource::default()).await;
         cluster.start_node(GATED_PARTICIPANT, gated_resource).await;
         cluster
     }
@@ -193,8 +188,7 @@ impl TestCluster {
         settings.protocol.inquire = TIMEOUT / 6;
         let service = ExternalService::new(Some(COORDINATOR), resource, 64, 64);
         let start_result = node::start_with(settings, |_, _, _, _| Box::new(service)).await;
-        self.running_nodes
-            .insert(node, start_result.expect("it starts"));
+        self.running_nodes.insert(node, start_result.expect("it starts"));
     }
 
     fn client(&self) -> Client {
@@ -228,42 +222,23 @@ async fn a_client_learns_the_outcome_of_its_transaction() {
     assert_eq!(outcome, Ok(Some(Outcome::Commit)));
 
     let repeat_result = transaction_client.commit(work("rent")).await;
-    let Err(TransactionError::Aborted {
-        transaction,
-        reason,
-    }) = repeat_result
-    else {
+    let Err(TransactionError::Aborted { transaction, reason }) = repeat_result else {
         panic!("{repeat_result:?}");
     };
     // The participants may not have learned yet that the first transaction is committed.
-    assert!(
-        reason == ALREADY_COMMITTED || reason == IN_FLIGHT,
-        "{reason:?}"
-    );
+    assert!(reason == ALREADY_COMMITTED || reason == IN_FLIGHT, "{reason:?}");
     let outcome = transaction_client.outcome(transaction).await;
     assert_eq!(outcome, Ok(Some(Outcome::Abort)));
 
     let non_member = NodeId(9);
     let invalid_participant_result = transaction_client.commit([(non_member, "food")]).await;
-    assert_eq!(
-        invalid_participant_result,
-        Err(TransactionError::Participants)
-    );
-    let result_at_participant = client
-        .transactions(FIRST_PARTICIPANT)
-        .commit(work("food"))
-        .await;
+    assert_eq!(invalid_participant_result, Err(TransactionError::Participants));
+    let result_at_participant = client.transactions(FIRST_PARTICIPANT).commit(work("food")).await;
     let refusal = Refusal::NotLeader(Some(COORDINATOR));
-    assert_eq!(
-        result_at_participant,
-        Err(TransactionError::Refused(refusal))
-    );
+    assert_eq!(result_at_participant, Err(TransactionError::Refused(refusal)));
     let result_at_non_member = client.transactions(non_member).commit(work("food")).await;
     let call_error = CallError::UnknownNode(non_member);
-    assert_eq!(
-        result_at_non_member,
-        Err(TransactionError::Unreachable(call_error))
-    );
+    assert_eq!(result_at_non_member, Err(TransactionError::Unreachable(call_error)));
 }
 
 /// The client gives up, but the transaction continues. Its name keeps it from being executed twice.
@@ -278,9 +253,7 @@ async fn work_whose_outcome_is_unknown_is_done_once() {
 
     let gated_resource = &cluster.gated_resource;
     gated_resource.hold(|event| matches!(event, Event::Prepare { .. }));
-    let short_timeout_client = transaction_client
-        .clone()
-        .with_timeout(Duration::from_millis(500));
+    let short_timeout_client = transaction_client.clone().with_timeout(Duration::from_millis(500));
     let result = short_timeout_client.commit(work("food")).await;
     assert_eq!(result, Err(TransactionError::Unknown(CallError::Timeout)));
     // Otherwise the next attempt could overtake it.
@@ -312,29 +285,21 @@ async fn an_outcome_that_is_not_applied_is_counted() {
     let transaction = transaction_client.commit(work("rent")).await;
     let transaction = transaction.expect("all participants can");
     let has_unconfirmed = |counts: &Counts| counts.unconfirmed_ns > 0;
-    cluster
-        .wait_for_counts(COORDINATOR, "an outcome waits", has_unconfirmed)
-        .await;
+    cluster.wait_for_counts(COORDINATOR, "an outcome waits", has_unconfirmed).await;
 
     gated_resource.mark_unsettled(transaction);
     let is_listed = |counts: &Counts| counts.unsettled == 1;
-    cluster
-        .wait_for_counts(GATED_PARTICIPANT, "it is listed", is_listed)
-        .await;
+    cluster.wait_for_counts(GATED_PARTICIPANT, "it is listed", is_listed).await;
     let in_doubt = transaction_client.in_doubt(GATED_PARTICIPANT).await;
     assert_eq!(in_doubt, Ok(vec![(transaction, Vec::new())]));
     let settle_future = transaction_client.settle(GATED_PARTICIPANT, transaction, Outcome::Commit);
     assert_eq!(settle_future.await, Ok(()));
     let is_settled = |counts: &Counts| counts.unsettled == 0;
-    cluster
-        .wait_for_counts(GATED_PARTICIPANT, "it is settled", is_settled)
-        .await;
+    cluster.wait_for_counts(GATED_PARTICIPANT, "it is settled", is_settled).await;
 
     gated_resource.release();
     let is_confirmed = |counts: &Counts| counts.unconfirmed_ns == 0;
-    cluster
-        .wait_for_counts(COORDINATOR, "nothing waits", is_confirmed)
-        .await;
+    cluster.wait_for_counts(COORDINATOR, "nothing waits", is_confirmed).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -371,15 +336,10 @@ async fn check_wrong_heuristic_decision(settles_again: bool) {
     assert_eq!(settle_future.await, Ok(()));
     gated_resource.release();
     let commit_result = commit_task.await.expect("it does not panic");
-    assert!(matches!(
-        commit_result,
-        Err(TransactionError::Aborted { .. })
-    ));
+    assert!(matches!(commit_result, Err(TransactionError::Aborted { .. })));
 
     let has_damage = |counts: &Counts| counts.damage == 1 && counts.unsettled == 1;
-    cluster
-        .wait_for_counts(FIRST_PARTICIPANT, "the damage counts", has_damage)
-        .await;
+    cluster.wait_for_counts(FIRST_PARTICIPANT, "the damage counts", has_damage).await;
     // Retry, as a client would after a lost response.
     let repeated_settle =
         transaction_client.settle(FIRST_PARTICIPANT, transaction, Outcome::Commit);
@@ -387,20 +347,10 @@ async fn check_wrong_heuristic_decision(settles_again: bool) {
     let in_doubt = transaction_client.in_doubt(FIRST_PARTICIPANT).await;
     assert_eq!(in_doubt, Ok(vec![(transaction, Vec::new())]));
     let acknowledge_result = match settles_again {
-        true => {
-            transaction_client
-                .settle(FIRST_PARTICIPANT, transaction, Outcome::Abort)
-                .await
-        }
-        false => {
-            transaction_client
-                .acknowledge_damage(FIRST_PARTICIPANT, transaction)
-                .await
-        }
+        true => transaction_client.settle(FIRST_PARTICIPANT, transaction, Outcome::Abort).await,
+        false => transaction_client.acknowledge_damage(FIRST_PARTICIPANT, transaction).await,
     };
     assert_eq!(acknowledge_result, Ok(()));
     let is_damage_cleared = |counts: &Counts| counts.damage == 0 && counts.unsettled == 0;
-    cluster
-        .wait_for_counts(FIRST_PARTICIPANT, "it is acknowledged", is_damage_cleared)
-        .await;
+    cluster.wait_for_counts(FIRST_PARTICIPANT, "it is acknowledged", is_damage_cleared).await;
 }

@@ -66,18 +66,12 @@ impl TestCluster {
             second_resource: UniqueNameResource::default(),
             dir: TestDir::new(5),
         };
-        let (first_resource, second_resource) = (
-            cluster.first_resource.clone(),
-            cluster.second_resource.clone(),
-        );
+        let (first_resource, second_resource) =
+            (cluster.first_resource.clone(), cluster.second_resource.clone());
         cluster.start_node(FIRST_PARTICIPANT, first_resource).await;
-        cluster
-            .start_node(SECOND_PARTICIPANT, second_resource)
-            .await;
+        cluster.start_node(SECOND_PARTICIPANT, second_resource).await;
         for node in 3..=5 {
-            cluster
-                .start_node(NodeId(node), NoResource::default())
-                .await;
+            cluster.start_node(NodeId(node), NoResource::default()).await;
         }
         cluster
     }
@@ -90,8 +84,7 @@ impl TestCluster {
         // An election would abort the transaction in flight.
         settings.protocol.group.election_timeout = Duration::from_secs(2)..=Duration::from_secs(3);
         let start_result = self.dir.start_participant_with(settings, resource).await;
-        self.running_nodes
-            .insert(node, start_result.expect("it starts"));
+        self.running_nodes.insert(node, start_result.expect("it starts"));
     }
 
     fn transaction_client(&self) -> Transactions {
@@ -121,19 +114,10 @@ async fn transactions_continue_when_the_machine_of_the_coordinator_is_lost() {
     let commit_result = transaction_client.commit(work("rent")).await;
     commit_result.expect("all participants can");
     let invalid_participant_result = transaction_client.commit([(HOSTED, "rent")]).await;
-    assert_eq!(
-        invalid_participant_result,
-        Err(TransactionError::Participants)
-    );
-    let foreign_transaction = Transaction {
-        coordinator: FIRST_PARTICIPANT,
-        boot: Boot(1),
-        sequence: 1,
-    };
-    assert_eq!(
-        transaction_client.outcome(foreign_transaction).await,
-        Ok(None)
-    );
+    assert_eq!(invalid_participant_result, Err(TransactionError::Participants));
+    let foreign_transaction =
+        Transaction { coordinator: FIRST_PARTICIPANT, boot: Boot(1), sequence: 1 };
+    assert_eq!(transaction_client.outcome(foreign_transaction).await, Ok(None));
 
     cluster.stop_coordinator();
     let transaction_client = transaction_client.with_timeout(ATTEMPT_TIMEOUT);
@@ -171,10 +155,7 @@ async fn a_coordinator_that_is_shut_down_hands_over_to_one_with_a_later_epoch() 
     old_leader.shutdown().await.expect("nothing is broken");
     // Without a transfer, the next coordinator would be elected only after this one has stopped.
     let (epoch, next_leader) = *leader_watch.borrow();
-    assert!(
-        next_leader.is_some() && next_leader != leader,
-        "{next_leader:?}"
-    );
+    assert!(next_leader.is_some() && next_leader != leader, "{next_leader:?}");
     assert!(epoch > old_epoch, "{epoch} after {old_epoch}");
 }
 
@@ -202,13 +183,7 @@ async fn an_outcome_outlives_the_machine_that_decided_it() {
     let final_outcome = timeout(TIMEOUT, final_outcome).await;
     assert_eq!(final_outcome, Ok(Some(Outcome::Commit)));
     second_resource.release();
-    let has_committed = || {
-        second_resource
-            .state()
-            .committed
-            .iter()
-            .any(|name| name == "rent")
-    };
+    let has_committed = || second_resource.state().committed.iter().any(|name| name == "rent");
     until("the other participant has committed", has_committed).await;
 }
 
@@ -250,10 +225,7 @@ impl Scenario {
 
     fn begin_transaction(&mut self, participants: [NodeId; 2]) {
         let work = participants.map(|node| (node, Bytes::from("rent")));
-        let begin_request = Request::Begin {
-            token: Token(1),
-            work: Vec::from(work),
-        };
+        let begin_request = Request::Begin { token: Token(1), work: Vec::from(work) };
         self.request(self.coordinator, begin_request);
     }
 
@@ -262,11 +234,7 @@ impl Scenario {
         self.outcomes.clear();
         self.begin_transaction(participants);
         let deadline = self.world.now() + duration;
-        while self
-            .world
-            .next()
-            .is_some_and(|next_event_at| next_event_at <= deadline)
-        {
+        while self.world.next().is_some_and(|next_event_at| next_event_at <= deadline) {
             self.step();
         }
         self.outcomes.values().eq(&[Outcome::Commit; 2])
@@ -277,9 +245,7 @@ impl Scenario {
     }
 
     fn request(&mut self, node: NodeId, request: Request) {
-        let result = self
-            .world
-            .input(Self::node_index(node), Input::Request(request));
+        let result = self.world.input(Self::node_index(node), Input::Request(request));
         result.expect("every promise holds");
         self.serve_participants();
     }
@@ -322,28 +288,16 @@ fn no_participant_stays_in_doubt_at_whatever_step_the_coordinator_is_lost() {
         if scenario.outcomes.len() == 2 {
             break;
         }
-        scenario
-            .world
-            .crash(Scenario::node_index(scenario.coordinator), None);
+        scenario.world.crash(Scenario::node_index(scenario.coordinator), None);
         let deadline = scenario.world.now() + Duration::from_secs(10);
-        while scenario
-            .world
-            .next()
-            .is_some_and(|next_event_at| next_event_at <= deadline)
-        {
+        while scenario.world.next().is_some_and(|next_event_at| next_event_at <= deadline) {
             scenario.step();
         }
         let in_doubt_nodes = &scenario.in_doubt_nodes;
-        assert!(
-            in_doubt_nodes.is_empty(),
-            "after {step_count} steps: {in_doubt_nodes:?}"
-        );
+        assert!(in_doubt_nodes.is_empty(), "after {step_count} steps: {in_doubt_nodes:?}");
         seen_outcomes.extend(scenario.outcomes.into_values());
     }
-    assert_eq!(
-        seen_outcomes,
-        BTreeSet::from([Outcome::Commit, Outcome::Abort])
-    );
+    assert_eq!(seen_outcomes, BTreeSet::from([Outcome::Commit, Outcome::Abort]));
 }
 
 #[test]
@@ -361,18 +315,12 @@ fn transactions_commit_with_any_one_link_cut() {
                 }
                 // This transaction may time out before both sides have found a relay.
                 scenario.commits_within([from, to], detection_timeout);
-                assert!(
-                    scenario.commits_within([from, to], relayed_timeout),
-                    "{case}"
-                );
+                assert!(scenario.commits_within([from, to], relayed_timeout), "{case}");
                 for (from, to) in cut_links {
                     scenario.world.mend(*from, *to);
                 }
                 let relay_counts = [(); 5].map(|()| {
-                    assert!(
-                        scenario.commits_within([from, to], 2 * relayed_timeout),
-                        "{case}"
-                    );
+                    assert!(scenario.commits_within([from, to], 2 * relayed_timeout), "{case}");
                     scenario.world.sent_of("Relay")
                 });
                 assert_eq!(relay_counts[3], relay_counts[4], "still relaying: {case}");
@@ -384,10 +332,7 @@ fn transactions_commit_with_any_one_link_cut() {
 /// The next coordinator does not know about the calls that wait on this machine.
 #[test]
 fn a_machine_reports_that_it_no_longer_coordinates() {
-    let laboratory = Laboratory {
-        settle: Duration::from_secs(2),
-        ..Laboratory::default()
-    };
+    let laboratory = Laboratory { settle: Duration::from_secs(2), ..Laboratory::default() };
     let mut world = laboratory.world::<RaftTwoPhase>().expect("it starts");
     let leader = world.protocol(NodeId(1)).and_then(RaftTwoPhase::leader);
     let leader = leader.expect("one is elected");
@@ -397,22 +342,11 @@ fn a_machine_reports_that_it_no_longer_coordinates() {
         world.cut(other, leader);
     }
     let deadline = world.now() + Duration::from_secs(5);
-    while world
-        .next()
-        .is_some_and(|next_event_at| next_event_at <= deadline)
-    {
+    while world.next().is_some_and(|next_event_at| next_event_at <= deadline) {
         world.step().expect("every promise holds");
     }
     let mut events = world.take_told();
-    events.retain(|(_, event)| {
-        matches!(
-            event,
-            Event::Rejected {
-                token: COORDINATOR_MOVED,
-                ..
-            }
-        )
-    });
+    events.retain(|(_, event)| matches!(event, Event::Rejected { token: COORDINATOR_MOVED, .. }));
     let reporting_nodes: Vec<_> = events.into_iter().map(|(node, _)| node).collect();
     assert_eq!(reporting_nodes, [leader]);
 }
@@ -424,20 +358,9 @@ fn calls_to_a_coordinator_that_has_moved_get_a_response() {
     let external_service = ExternalService::new(None, NoResource::default(), 1, 1);
     assert_responds_after_coordinator_moves(external_service, &encode(&Ask::Begin { work }));
 
-    let limits = Limits {
-        calls_max: 1,
-        ..Limits::default()
-    };
-    let update = Update {
-        node: FIRST_PARTICIPANT,
-        account: 1,
-        delta: 0,
-    };
-    let transfer = Operation::Transfer {
-        age: 1,
-        updates: vec![update],
-        note: Bytes::new(),
-    };
+    let limits = Limits { calls_max: 1, ..Limits::default() };
+    let update = Update { node: FIRST_PARTICIPANT, account: 1, delta: 0 };
+    let transfer = Operation::Transfer { age: 1, updates: vec![update], note: Bytes::new() };
     assert_responds_after_coordinator_moves(
         limits.service(FIRST_PARTICIPANT, None),
         &encode(&transfer),
@@ -454,16 +377,10 @@ fn assert_responds_after_coordinator_moves(mut service: impl Service<TwoPhase>, 
         body: body.clone(),
     };
     service.call(Time::ZERO, call(1), &mut outbox);
-    let moved_event = Event::Rejected {
-        token: COORDINATOR_MOVED,
-        reason: Reason::NotCoordinator { hint: None },
-    };
+    let moved_event =
+        Event::Rejected { token: COORDINATOR_MOVED, reason: Reason::NotCoordinator { hint: None } };
     service.event(Time::ZERO, moved_event, &mut outbox);
     service.call(Time::ZERO, call(2), &mut outbox);
     assert_eq!(outbox.answers, [(CallId(1), Answer::Unknown)]);
-    assert_eq!(
-        outbox.requests.len(),
-        2,
-        "there is room for the second call"
-    );
+    assert_eq!(outbox.requests.len(), 2, "there is room for the second call");
 }

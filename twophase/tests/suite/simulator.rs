@@ -48,10 +48,7 @@ impl<const BROKEN: bool> Protocol for MinimalAlgorithm<BROKEN> {
         boot: Boot,
         records: impl IntoIterator<Item = (Lsn, Record)>,
     ) -> Result<Self, RecoverError> {
-        Ok(Self {
-            protocol: TwoPhase::recover(config, boot, records)?,
-            stepper: None,
-        })
+        Ok(Self { protocol: TwoPhase::recover(config, boot, records)?, stepper: None })
     }
 
     fn handle(&mut self, now: Time, input: Input<Self>, effects: &mut Effects<Self>) {
@@ -65,15 +62,8 @@ impl<const BROKEN: bool> Protocol for MinimalAlgorithm<BROKEN> {
             Input::Reclaim(before) => Input::Reclaim(before),
         };
         let durable_lsn = effects.durable();
-        let stepper = self
-            .stepper
-            .get_or_insert_with(|| Stepper::new(durable_lsn));
-        stepper.step(
-            &mut self.protocol,
-            now,
-            [input],
-            &mut ForwardingOutlet(effects),
-        );
+        let stepper = self.stepper.get_or_insert_with(|| Stepper::new(durable_lsn));
+        stepper.step(&mut self.protocol, now, [input], &mut ForwardingOutlet(effects));
         let (_, is_forced, records) = stepper.take_records();
         for record in records {
             match is_forced {
@@ -115,10 +105,7 @@ impl<const BROKEN: bool> Invariants<MinimalAlgorithm<BROKEN>> for EventLimitInva
         self.0 += 1;
         match BROKEN && self.0 > 50 {
             false => Ok(()),
-            true => Err(Violation {
-                property: "few events",
-                detail: "a bug is planted".into(),
-            }),
+            true => Err(Violation { property: "few events", detail: "a bug is planted".into() }),
         }
     }
     fn stepped(&mut self, _: NodeId, _: &MinimalAlgorithm<BROKEN>) -> Result<(), Violation> {
@@ -158,10 +145,7 @@ impl<const BROKEN: bool> Algorithm for MinimalAlgorithm<BROKEN> {
 /// needed.
 #[test]
 fn an_algorithm_for_atomic_commit_may_leave_needed_at_its_default() {
-    let no_faults = Settings {
-        faults: Vec::new(),
-        ..Settings::default()
-    };
+    let no_faults = Settings { faults: Vec::new(), ..Settings::default() };
     hold::<MinimalAlgorithm<false>>(0..20, &no_faults, &|_| {});
 }
 
@@ -193,10 +177,8 @@ fn a_failing_seed_is_replayed_under_the_options_of_its_test() {
     let default_message = failure_message(&defaults, |_| {});
     let command = "replay with: cargo xtask sim --algorithm plain --seed 7";
     assert!(default_message.contains(command), "{default_message}");
-    let short_liveness_settings = Settings {
-        liveness: Duration::from_secs(5),
-        ..Settings::default()
-    };
+    let short_liveness_settings =
+        Settings { liveness: Duration::from_secs(5), ..Settings::default() };
     for message in [
         failure_message(&defaults, |options| options.resend *= 2),
         failure_message(&short_liveness_settings, |_| {}),

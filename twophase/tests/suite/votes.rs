@@ -37,10 +37,7 @@ fn assert_reported_abort_survives_restart(votes_no: bool, compacts_log: bool) {
     (cluster.refusing, cluster.silent) = (Vec::new(), Vec::new());
     cluster.crash(3);
     cluster.settle();
-    assert_eq!(
-        cluster.answer(1).map(|(outcome, _)| outcome),
-        Some(Outcome::Abort)
-    );
+    assert_eq!(cluster.answer(1).map(|(outcome, _)| outcome), Some(Outcome::Abort));
 }
 
 #[test]
@@ -89,10 +86,7 @@ fn a_restarted_participant_is_not_taken_for_its_former_incarnation() {
     cluster.network.clear();
     cluster.crash(2);
     cluster.settle();
-    assert_eq!(
-        cluster.answer(2),
-        Some((Outcome::Commit, AbortReason::None))
-    );
+    assert_eq!(cluster.answer(2), Some((Outcome::Commit, AbortReason::None)));
 }
 
 /// Node 2 was partitioned when the transaction aborted, and the abort is not resent. Its rows stay
@@ -181,10 +175,7 @@ fn a_full_participant_sends_no_vote_that_it_would_forget() {
     cluster.settle();
     cluster.network.push(duplicate_message);
     cluster.settle();
-    let foreign_transaction = Transaction {
-        coordinator: NodeId(4),
-        ..first(1)
-    };
+    let foreign_transaction = Transaction { coordinator: NodeId(4), ..first(1) };
     cluster.expire(3, Timer::Outcome(foreign_transaction));
     cluster.settle();
 }
@@ -197,26 +188,17 @@ fn a_no_that_its_participant_forgets_is_never_presumed_committed() {
         let mut cluster = cluster(3, &options_for(Presumption::Commit));
         cluster.begin(1, &[2, 3]);
         let (from, transaction) = (NodeId(2), first(1));
-        let message = Message::Vote {
-            transaction,
-            vote: Ballot::No(reason.into()),
-            boot: Boot(boot),
-        };
+        let message =
+            Message::Vote { transaction, vote: Ballot::No(reason.into()), boot: Boot(boot) };
         cluster.input(1, Input::Receive { from, message });
         cluster.settle_without(&[2]);
-        let message = Message::Inquire {
-            transaction,
-            presumption: Presumption::Commit,
-            boot: Boot(1),
-        };
+        let message =
+            Message::Inquire { transaction, presumption: Presumption::Commit, boot: Boot(1) };
         cluster.input(1, Input::Receive { from, message });
-        let responses = cluster
-            .network
-            .iter()
-            .filter_map(|(.., message)| match message {
-                Message::Decision { outcome, .. } => Some(*outcome),
-                _ => None,
-            });
+        let responses = cluster.network.iter().filter_map(|(.., message)| match message {
+            Message::Decision { outcome, .. } => Some(*outcome),
+            _ => None,
+        });
         assert_eq!(responses.collect::<Vec<_>>(), [Outcome::Abort], "{reason}");
     }
 }
@@ -238,10 +220,7 @@ fn a_full_participant_acknowledges_the_oldest_abort() {
         let token = Token(1);
         cluster.ask(node, Request::Begin { token, work });
     };
-    let aborted_transaction = |node| Transaction {
-        coordinator: NodeId(node),
-        ..first(1)
-    };
+    let aborted_transaction = |node| Transaction { coordinator: NodeId(node), ..first(1) };
     let coordinators = [1, 2, 4];
     for node in coordinators {
         begin(&mut cluster, node);
@@ -287,19 +266,13 @@ fn an_inquiring_participant_is_not_mistaken_for_an_older_incarnation() {
     cluster.settle();
     cluster.begin(2, &[2]);
     cluster.settle();
-    assert_eq!(
-        cluster.answer(2).map(|(outcome, _)| outcome),
-        Some(Outcome::Commit)
-    );
+    assert_eq!(cluster.answer(2).map(|(outcome, _)| outcome), Some(Outcome::Commit));
 }
 
 /// Node 2 reports that it is still working, and node 3 is dead.
 #[test]
 fn a_timeout_names_the_node_that_is_silent() {
-    let options = Options {
-        vote_rounds: 2,
-        ..Options::default()
-    };
+    let options = Options { vote_rounds: 2, ..Options::default() };
     let mut cluster = cluster(3, &options);
     cluster.silent = vec![2];
     cluster.begin(1, &[2, 3]);
@@ -313,21 +286,14 @@ fn a_timeout_names_the_node_that_is_silent() {
 
 #[test]
 fn the_resend_and_inquiry_timeouts_may_have_their_maximum_values() {
-    let options = Options {
-        resend: Duration::MAX,
-        inquire: Duration::MAX,
-        ..Options::default()
-    };
+    let options = Options { resend: Duration::MAX, inquire: Duration::MAX, ..Options::default() };
     let mut cluster = cluster(3, &options);
     cluster.begin(1, &[2, 3]);
     cluster.deliver_to(2);
     cluster.expire(2, Timer::Outcome(first(1)));
     cluster.crash(2);
     cluster.settle();
-    assert_eq!(
-        cluster.answer(1),
-        Some((Outcome::Commit, AbortReason::None))
-    );
+    assert_eq!(cluster.answer(1), Some((Outcome::Commit, AbortReason::None)));
 }
 
 /// A resource's vote may contain the work that its client sent.

@@ -11,12 +11,7 @@ use std::{
 };
 
 /// Traits that the compiler implements and stable programs cannot name.
-const UNSTABLE_TRAITS: [&str; 4] = [
-    "Freeze",
-    "StructuralPartialEq",
-    "TrivialClone",
-    "UnsafeUnpin",
-];
+const UNSTABLE_TRAITS: [&str; 4] = ["Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"];
 /// The automatic traits that are listed. `.ci/semver` checks the others.
 const AUTO_TRAITS: [&str; 2] = ["Send", "Sync"];
 
@@ -31,10 +26,7 @@ impl Library {
             .omit_blanket_impls(true)
             .include_function_parameter_names(false)
             .sorted(false);
-        Ok(Self {
-            rustdoc_crate: serde_json::from_slice(&fs::read(path)?)?,
-            api: builder.build()?,
-        })
+        Ok(Self { rustdoc_crate: serde_json::from_slice(&fs::read(path)?)?, api: builder.build()? })
     }
 
     pub(crate) fn types(&self) -> Vec<TypePaths> {
@@ -62,9 +54,7 @@ impl Library {
                 lines.insert(format!("pub use {stable_name} as {path}"));
             }
             if let Some(members) = self.mandatory_members(item) {
-                let members = members
-                    .iter()
-                    .filter_map(|id| self.item(id)?.name.as_deref());
+                let members = members.iter().filter_map(|id| self.item(id)?.name.as_deref());
                 let members = Vec::from_iter(BTreeSet::from_iter(members)).join(", ");
                 lines.insert(format!("exhaustive {stable_name} {{{members}}}"));
             }
@@ -123,10 +113,7 @@ impl Library {
             ItemEnum::Enum(definition) => Some(definition.variants.clone()),
             ItemEnum::Struct(definition) => match &definition.kind {
                 StructKind::Unit => Some(Vec::new()),
-                StructKind::Plain {
-                    fields,
-                    has_stripped_fields: false,
-                } => Some(fields.clone()),
+                StructKind::Plain { fields, has_stripped_fields: false } => Some(fields.clone()),
                 _ => None,
             },
             ItemEnum::Variant(variant) => match &variant.kind {
@@ -136,11 +123,7 @@ impl Library {
             },
             ItemEnum::Trait(definition) => {
                 let members = definition.items.iter().copied();
-                Some(
-                    members
-                        .filter(|id| self.item(id).is_some_and(is_required))
-                        .collect(),
-                )
+                Some(members.filter(|id| self.item(id).is_some_and(is_required)).collect())
             }
             _ => None,
         }

@@ -36,8 +36,6 @@ impl fmt::Display for Listing {
         for line in &self.unreleased_lines {
             writeln!(f, "{UNRELEASED_PREFIX}{line}")?;
         }
-        self.released
-            .iter()
-            .try_for_each(|line| writeln!(f, "{line}"))
+        self.released.iter().try_for_each(|line| writeln!(f, "{line}"))
     }
 }

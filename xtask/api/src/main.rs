@@ -35,23 +35,17 @@ fn main() -> Result<()> {
         _ => bail!("unknown mode `{mode}`: use check, update or release"),
     };
     let libraries = read_all(rustdoc_directory, "json", Library::read)?;
-    ensure!(
-        !libraries.is_empty(),
-        "{rustdoc_directory} has no rustdoc JSON"
-    );
-    let mut listings = read_all(listing_directory, "txt", |path| {
-        Listing::parse(&fs::read_to_string(path)?)
-    })?;
+    ensure!(!libraries.is_empty(), "{rustdoc_directory} has no rustdoc JSON");
+    let mut listings =
+        read_all(listing_directory, "txt", |path| Listing::parse(&fs::read_to_string(path)?))?;
     for crate_name in libraries.keys() {
         listings.entry(crate_name.clone()).or_default();
     }
 
     let types = || libraries.values().flat_map(Library::types);
     let released_lines = listings.values().flat_map(|listing| &listing.released);
-    let stable_names = StableNames::new(
-        types(),
-        &released_lines.flat_map(|line| names::paths(line)).collect(),
-    );
+    let stable_names =
+        StableNames::new(types(), &released_lines.flat_map(|line| names::paths(line)).collect());
     let (mut broken_count, mut unrecorded_count) = (0, 0);
     for (crate_name, listing) in &mut listings {
         // A crate that is gone has lost all its items.
@@ -86,20 +80,12 @@ fn main() -> Result<()> {
         let stable_names = StableNames::new(types(), &BTreeSet::new());
         for (crate_name, library) in &libraries {
             let released = library.lines(&stable_names);
-            listings.insert(
-                crate_name.clone(),
-                Listing {
-                    released,
-                    ..Listing::default()
-                },
-            );
+            listings.insert(crate_name.clone(), Listing { released, ..Listing::default() });
         }
     }
     if mode != Mode::Check {
         for (crate_name, listing) in &listings {
-            let path = Path::new(listing_directory)
-                .join(crate_name)
-                .with_extension("txt");
+            let path = Path::new(listing_directory).join(crate_name).with_extension("txt");
             fs::write(&path, listing.to_string())
                 .with_context(|| format!("cannot write {}", path.display()))?;
         }

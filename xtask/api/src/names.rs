@@ -41,10 +41,8 @@ impl StableNames {
         pieces
             .map(|piece| {
                 let path = paths(piece).next().unwrap_or_default();
-                let mut prefix_ends = path
-                    .match_indices("::")
-                    .map(|(end, _)| end)
-                    .chain([path.len()]);
+                let mut prefix_ends =
+                    path.match_indices("::").map(|(end, _)| end).chain([path.len()]);
                 prefix_ends
                     .find_map(|end| Some(format!("{}{}", self.0.get(&path[..end])?, &piece[end..])))
                     .unwrap_or_else(|| piece.to_owned())

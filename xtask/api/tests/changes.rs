@@ -17,22 +17,9 @@ fn listing_tool_passes(mode: &str, source: &str, directory: &Path) -> bool {
     let file = directory.join("sample.rs");
     fs::write(&file, source).unwrap();
     let mut rustdoc = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/rustdoc-json"));
-    assert!(
-        rustdoc
-            .arg(file)
-            .arg("-o")
-            .arg(directory)
-            .status()
-            .unwrap()
-            .success()
-    );
+    assert!(rustdoc.arg(file).arg("-o").arg(directory).status().unwrap().success());
     let mut tool = Command::new(env!("CARGO_BIN_EXE_api-listing"));
-    tool.arg(mode)
-        .args([directory, directory])
-        .output()
-        .unwrap()
-        .status
-        .success()
+    tool.arg(mode).args([directory, directory]).output().unwrap().status.success()
 }
 
 fn assert_verdicts_for_each_change(
@@ -80,13 +67,8 @@ fn an_addition_passes_once_it_is_recorded() {
         ("fn get();", "fn get(); fn put() {}"),
         ("pub mod report", "pub use inner::Run; pub mod report"),
     ];
-    let steps = [
-        ("check", false),
-        ("update", true),
-        ("check", true),
-        ("release", true),
-        ("check", true),
-    ];
+    let steps =
+        [("check", false), ("update", true), ("check", true), ("release", true), ("check", true)];
     assert_verdicts_for_each_change("addition", &changes, &steps);
 }
 

@@ -59,20 +59,12 @@ struct Property {
 fn describe_algorithm<A: PlaygroundAlgorithm>() -> Result<AlgorithmInfo, String> {
     let bugs = A::bugs().into_iter().filter_map(|name| {
         let (description, source) = planted::bug(A::NAME, &name)?;
-        Some(Bug {
-            name,
-            description,
-            source,
-        })
+        Some(Bug { name, description, source })
     });
     let properties = A::Invariants::PROPERTIES.iter().copied();
     let properties = properties.chain(["linearizability", "panic"]).map(|name| {
         let (definition, source) = planted::property(A::NAME, name);
-        Property {
-            name,
-            definition,
-            source,
-        }
+        Property { name, definition, source }
     });
     Ok(AlgorithmInfo {
         name: A::NAME,
@@ -93,21 +85,15 @@ fn to_json(value: &impl Serialize) -> Result<String, String> {
 /// Calls a function with the run of this name.
 fn with_run<T>(name: &str, action: impl FnOnce(&mut Box<dyn Run>) -> T) -> Result<T, String> {
     RUNS.with_borrow_mut(|runs| {
-        let run = runs
-            .get_mut(name)
-            .ok_or_else(|| format!("there is no run `{name}`"))?;
+        let run = runs.get_mut(name).ok_or_else(|| format!("there is no run `{name}`"))?;
         Ok(action(run))
     })
 }
 
 fn parse_millis(millis: &str) -> Result<Duration, String> {
-    let millis: f64 = millis
-        .parse()
-        .map_err(|_| format!("`{millis}` is not a duration"))?;
+    let millis: f64 = millis.parse().map_err(|_| format!("`{millis}` is not a duration"))?;
     // Whole microseconds: the precision of scenario files.
-    Ok(Duration::from_micros(
-        (millis.max(0.0) * 1_000.0).round() as u64
-    ))
+    Ok(Duration::from_micros((millis.max(0.0) * 1_000.0).round() as u64))
 }
 
 fn execute(command: &str) -> Result<String, String> {
@@ -115,9 +101,8 @@ fn execute(command: &str) -> Result<String, String> {
     let words: Vec<&str> = head.split_whitespace().collect();
     match words.as_slice() {
         ["known"] => {
-            let descriptions = ALGORITHMS
-                .iter()
-                .map(|name| for_algorithm!(*name, describe_algorithm()));
+            let descriptions =
+                ALGORITHMS.iter().map(|name| for_algorithm!(*name, describe_algorithm()));
             to_json(&descriptions.collect::<Result<Vec<_>, _>>()?)
         }
         ["open", run_name, algorithm] => {

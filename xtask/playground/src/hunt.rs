@@ -26,18 +26,10 @@ pub(crate) struct SeedConfig {
 impl SeedConfig {
     /// Reads `seed=7 nodes=3 operations=20 faults=kill,cut planted=VoteBeforeDisk`.
     pub(crate) fn parse(arguments: &[&str]) -> Result<Self, String> {
-        let mut seed = Self {
-            number: 1,
-            settings: Settings::default(),
-            bug: None,
-        };
+        let mut seed = Self { number: 1, settings: Settings::default(), bug: None };
         for argument in arguments {
             let (name, value) = argument.split_once('=').unwrap_or((argument, ""));
-            let parse_number = || {
-                value
-                    .parse()
-                    .map_err(|_| format!("`{value}` is not a number"))
-            };
+            let parse_number = || value.parse().map_err(|_| format!("`{value}` is not a number"));
             match name {
                 "seed" => seed.number = parse_number()?,
                 "nodes" => seed.settings.nodes = Some(parse_number()? as usize),
@@ -65,11 +57,7 @@ impl SeedConfig {
         }
         if self.settings.faults != defaults.faults {
             let faults: Vec<_> = self.settings.faults.iter().map(|f| f.word()).collect();
-            let faults = if faults.is_empty() {
-                vec!["none"]
-            } else {
-                faults
-            };
+            let faults = if faults.is_empty() { vec!["none"] } else { faults };
             args += &format!(" faults={}", faults.join(","));
         }
         if let Some(bug) = &self.bug {
@@ -129,22 +117,14 @@ pub(crate) fn run_and_minimise_seed<A: PlaygroundAlgorithm>(
         });
     };
     let rerun = |settings: &Settings| {
-        let smaller_seed = SeedConfig {
-            settings: settings.clone(),
-            ..seed.clone()
-        };
+        let smaller_seed = SeedConfig { settings: settings.clone(), ..seed.clone() };
         smaller_seed.run::<A>(None)
     };
     let minimal = minimise(&seed.settings, &rerun);
     let minimal_settings =
         minimal.map_or_else(|| seed.settings.clone(), |minimal| minimal.settings);
-    let minimal_seed = SeedConfig {
-        settings: Settings {
-            trace: false,
-            ..minimal_settings
-        },
-        ..seed.clone()
-    };
+    let minimal_seed =
+        SeedConfig { settings: Settings { trace: false, ..minimal_settings }, ..seed.clone() };
     Ok(SearchResult {
         replay_arguments: Some(minimal_seed.to_arguments()),
         original_seed: Some(seed.number),
@@ -179,13 +159,8 @@ pub(crate) fn replay_seed<A: PlaygroundAlgorithm>(seed: &SeedConfig) -> Result<S
         A::plant(&mut A::Options::default(), bug)?;
     }
     let view_recorder = Rc::default();
-    let traced_seed = SeedConfig {
-        settings: Settings {
-            trace: true,
-            ..seed.settings.clone()
-        },
-        ..seed.clone()
-    };
+    let traced_seed =
+        SeedConfig { settings: Settings { trace: true, ..seed.settings.clone() }, ..seed.clone() };
     let outcome = traced_seed.run::<A>(Some(&view_recorder));
     let skipped_event_count = outcome.trace.len().saturating_sub(EVENTS_MAX);
     let is_violation_expected = outcome.expected.is_some();
@@ -195,10 +170,7 @@ pub(crate) fn replay_seed<A: PlaygroundAlgorithm>(seed: &SeedConfig) -> Result<S
         now_ms: millis(now_nanos),
         node_count: outcome.nodes as u16,
         skipped_event_count,
-        events: outcome.trace[skipped_event_count..]
-            .iter()
-            .map(Event::of)
-            .collect(),
+        events: outcome.trace[skipped_event_count..].iter().map(Event::of).collect(),
         changes: std::mem::take(&mut view_recorder.borrow_mut().changes),
         seed_arguments: seed.to_arguments(),
         random_settings: outcome.drawn,

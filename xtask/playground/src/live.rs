@@ -39,16 +39,13 @@ impl ViewRecorder {
     fn record_event(&mut self, event: &TraceEvent) {
         let node_index = usize::from(event.node.0);
         if self.reported_states.len() <= node_index {
-            self.reported_states
-                .resize(node_index + 1, ReportedState::default());
+            self.reported_states.resize(node_index + 1, ReportedState::default());
         }
         let reported_state = &mut self.reported_states[node_index];
         match &event.what {
             What::Told(text) => {
                 reported_state.chosen.extend(compat::chosen_instance(text));
-                reported_state
-                    .blocked
-                    .extend(compat::blocked_transaction(text));
+                reported_state.blocked.extend(compat::blocked_transaction(text));
             }
             What::Crashed { .. } => *reported_state = ReportedState::default(),
             _ => {}
@@ -80,8 +77,7 @@ impl ViewRecorder {
         self.processed_event_count = trace.len();
         let node_index = usize::from(node.0);
         if self.reported_states.len() <= node_index {
-            self.reported_states
-                .resize(node_index + 1, ReportedState::default());
+            self.reported_states.resize(node_index + 1, ReportedState::default());
         }
         let protocol = world.protocol(node);
         let mut view = match protocol {
@@ -99,20 +95,14 @@ impl ViewRecorder {
         }
         if self.last_views[node_index] != view {
             self.last_views[node_index] = view.clone();
-            self.changes.push(ViewChange {
-                event_count: trace.len(),
-                node: node.0,
-                view,
-            });
+            self.changes.push(ViewChange { event_count: trace.len(), node: node.0, view });
         }
     }
 }
 
 /// The duration of a line that only advances time: `pass 1s`, or `breaks PROPERTY by pass 1s`.
 fn time_passed_by(line: &str) -> Option<Duration> {
-    let step = line
-        .strip_prefix("breaks ")
-        .and_then(|rest| rest.split_once(" by "));
+    let step = line.strip_prefix("breaks ").and_then(|rest| rest.split_once(" by "));
     pass_duration(step.map_or(line, |(_, step)| step))
 }
 
@@ -222,9 +212,7 @@ impl<A: PlaygroundAlgorithm> LiveRun<A> {
     }
 
     fn now_nanos(&self) -> u64 {
-        self.session
-            .world()
-            .map_or(0, |world| world.now().as_nanos())
+        self.session.world().map_or(0, |world| world.now().as_nanos())
     }
 
     fn record_failure(&mut self, result: Result<(), ScenarioError>) {
@@ -279,15 +267,9 @@ impl<A: PlaygroundAlgorithm> Run for LiveRun<A> {
 
     fn take_updates(&mut self) -> RunUpdates {
         let trace = self.session.trace();
-        let events = trace[self.sent_event_count..]
-            .iter()
-            .map(Event::of)
-            .collect();
+        let events = trace[self.sent_event_count..].iter().map(Event::of).collect();
         let first_event_index = std::mem::replace(&mut self.sent_event_count, trace.len());
-        let node_count = self
-            .session
-            .world()
-            .map_or(0, |world| world.members().count() as u16);
+        let node_count = self.session.world().map_or(0, |world| world.members().count() as u16);
         let pairs = (1..=node_count).flat_map(|from| (1..=node_count).map(move |to| (from, to)));
         let is_cut = |(from, to): &(u16, u16)| {
             from != to && !self.session.is_open(NodeId(*from), NodeId(*to))
@@ -304,17 +286,10 @@ impl<A: PlaygroundAlgorithm> Run for LiveRun<A> {
                 .map(|(id, time)| (id, time.map(|time| millis(time.as_nanos()))))
                 .collect(),
             cut_links: pairs.filter(is_cut).collect(),
-            idle_ms: self
-                .session
-                .idle()
-                .map(|idle| millis(idle.as_nanos() as u64)),
+            idle_ms: self.session.idle().map(|idle| millis(idle.as_nanos() as u64)),
             lines: lines
                 .map(|line| {
-                    (
-                        line.text.clone(),
-                        millis(line.started_at_nanos),
-                        line.first_event_index,
-                    )
+                    (line.text.clone(), millis(line.started_at_nanos), line.first_event_index)
                 })
                 .collect(),
             failure: self.failure.clone(),
@@ -334,16 +309,11 @@ impl<A: PlaygroundAlgorithm> Run for LiveRun<A> {
             let first_step_index = lines.iter().position(|line| !line.starts_with('#'));
             lines.insert(first_step_index.unwrap_or(lines.len()), algorithm_line);
         }
-        let last_step = lines
-            .iter()
-            .rev()
-            .find(|line| !line.is_empty() && !line.starts_with('#'));
+        let last_step = lines.iter().rev().find(|line| !line.is_empty() && !line.starts_with('#'));
         let final_step_prefixes = ["pass ", "until converged", "expect", "breaks"];
-        if !last_step.is_some_and(|line| {
-            final_step_prefixes
-                .iter()
-                .any(|prefix| line.starts_with(prefix))
-        }) {
+        if !last_step
+            .is_some_and(|line| final_step_prefixes.iter().any(|prefix| line.starts_with(prefix)))
+        {
             lines.push("pass 0ns".to_owned());
         }
         lines.join("\n") + "\n"

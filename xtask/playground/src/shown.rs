@@ -63,10 +63,7 @@ macro_rules! bugs {
             let known_bugs = <$fault>::ALL.iter().copied();
             let bug = known_bugs.clone().find(|bug| format!("{bug:?}") == name);
             options.fault = Some(bug.ok_or_else(|| {
-                format!(
-                    "`{name}` is not a planted bug; choose from {}",
-                    Self::bugs().join(", ")
-                )
+                format!("`{name}` is not a planted bug; choose from {}", Self::bugs().join(", "))
             })?);
             Ok(())
         }
@@ -232,11 +229,9 @@ impl PlaygroundAlgorithm for paxos::Paxos {
         for (_, record, durable) in world.records(node) {
             let (instance, ballot, value) = match record {
                 paxos::Record::Promised { instance, ballot } => (instance, ballot, None),
-                paxos::Record::Accepted {
-                    instance,
-                    ballot,
-                    value,
-                } => (instance, ballot, Some(value)),
+                paxos::Record::Accepted { instance, ballot, value } => {
+                    (instance, ballot, Some(value))
+                }
             };
             let label = instance.to_string();
             let cell = instances.entry(label.clone()).or_default();
@@ -289,13 +284,8 @@ impl TransactionCells {
             0 | 1 => format!("T{}", transaction.sequence),
             boot => format!("T{boot}.{}", transaction.sequence),
         };
-        let cell = Cell {
-            label: name,
-            text: text.to_owned(),
-            epoch: String::new(),
-            durable,
-            state,
-        };
+        let cell =
+            Cell { label: name, text: text.to_owned(), epoch: String::new(), durable, state };
         self.0.insert(transaction, cell);
     }
 
@@ -349,16 +339,10 @@ impl PlaygroundAlgorithm for twophase::TwoPhase {
                 Record::Prepared { transaction, .. } => {
                     cells.put(*transaction, "prepared", "open", durable);
                 }
-                Record::Decided {
-                    transaction,
-                    outcome,
-                    ..
+                Record::Decided { transaction, outcome, .. }
+                | Record::ByHand { transaction, outcome, .. } => {
+                    cells.record_outcome(*transaction, *outcome, durable)
                 }
-                | Record::ByHand {
-                    transaction,
-                    outcome,
-                    ..
-                } => cells.record_outcome(*transaction, *outcome, durable),
                 Record::Committed { transaction, .. } => {
                     cells.record_outcome(*transaction, Outcome::Commit, durable);
                 }
@@ -406,27 +390,17 @@ impl PlaygroundAlgorithm for threephase::ThreePhase {
                 Record::Voted { transaction, .. } => {
                     cells.put(*transaction, "voted yes", "open", durable);
                 }
-                Record::Attempted {
-                    transaction,
-                    outcome,
-                    ..
-                } => {
+                Record::Attempted { transaction, outcome, .. } => {
                     let text = match outcome {
                         Outcome::Commit => "pre-committed",
                         Outcome::Abort => "pre-aborted",
                     };
                     cells.put(*transaction, text, "open", durable);
                 }
-                Record::Decided {
-                    transaction,
-                    outcome,
-                    ..
+                Record::Decided { transaction, outcome, .. }
+                | Record::Over { transaction, outcome, .. } => {
+                    cells.record_outcome(*transaction, *outcome, durable)
                 }
-                | Record::Over {
-                    transaction,
-                    outcome,
-                    ..
-                } => cells.record_outcome(*transaction, *outcome, durable),
                 Record::Committed { transaction, .. } => {
                     cells.record_outcome(*transaction, Outcome::Commit, durable);
                 }

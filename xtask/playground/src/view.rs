@@ -102,19 +102,10 @@ impl Event {
                 describe("received", text);
                 (page_event.message_id, page_event.peer) = (Some(*id), Some(from.0));
             }
-            What::Sent {
-                id,
-                to,
-                kind,
-                text,
-                early,
-            } => {
+            What::Sent { id, to, kind, text, early } => {
                 describe("sent", text);
-                (
-                    page_event.message_id,
-                    page_event.peer,
-                    page_event.message_kind,
-                ) = (Some(*id), Some(to.0), Some(*kind));
+                (page_event.message_id, page_event.peer, page_event.message_kind) =
+                    (Some(*id), Some(to.0), Some(*kind));
                 page_event.is_sent_early = early.is_some();
             }
             What::Held { to, text, after } => {
@@ -123,19 +114,13 @@ impl Event {
             }
             What::Lost { id, to, kind, .. } => {
                 describe("lost", "");
-                (
-                    page_event.message_id,
-                    page_event.peer,
-                    page_event.message_kind,
-                ) = (Some(*id), Some(to.0), Some(*kind));
+                (page_event.message_id, page_event.peer, page_event.message_kind) =
+                    (Some(*id), Some(to.0), Some(*kind));
             }
             What::Doubled { id, to, kind, .. } => {
                 describe("doubled", "");
-                (
-                    page_event.message_id,
-                    page_event.peer,
-                    page_event.message_kind,
-                ) = (Some(*id), Some(to.0), Some(*kind));
+                (page_event.message_id, page_event.peer, page_event.message_kind) =
+                    (Some(*id), Some(to.0), Some(*kind));
             }
             What::Wrote { lsn, text, forced } => {
                 describe("wrote", text);

@@ -86,16 +86,9 @@ pub(super) async fn audit(nodes: &Nodes, plan: &Plan) -> Audit {
         .then(|| RESOLVE_TIMEOUT + nodes.slack());
     let deadline = Instant::now() + grace_period.unwrap_or(BLOCKED_TIMEOUT + nodes.slack());
     loop {
-        let mut audit = Audit {
-            grace_period,
-            participant_count: plan.participant_count,
-            ..Audit::default()
-        };
-        for node in nodes
-            .running_nodes()
-            .into_iter()
-            .filter(|n| n.0 <= plan.node_count)
-        {
+        let mut audit =
+            Audit { grace_period, participant_count: plan.participant_count, ..Audit::default() };
+        for node in nodes.running_nodes().into_iter().filter(|n| n.0 <= plan.node_count) {
             match fetch_holdings(nodes, node).await {
                 Some(holdings) => audit.holdings.push(holdings),
                 None => audit.unresponsive_nodes.push(node),
@@ -112,10 +105,8 @@ pub(super) async fn audit(nodes: &Nodes, plan: &Plan) -> Audit {
 pub(super) fn has_permanent_network_fault(faults: &Schedule) -> bool {
     let mut permanent_faults = faults.faults.iter().filter(|spec| spec.lasting.is_none());
     permanent_faults.any(|spec| {
-        matches!(
-            spec.fault.family(),
-            FaultFamily::Link | FaultFamily::Partition
-        ) || matches!(spec.fault, Fault::Slow(..))
+        matches!(spec.fault.family(), FaultFamily::Link | FaultFamily::Partition)
+            || matches!(spec.fault, Fault::Slow(..))
     })
 }
 
@@ -159,27 +150,17 @@ async fn fetch_holdings(nodes: &Nodes, node: NodeId) -> Option<Holdings> {
         return None;
     };
     match Outcome::decode(result) {
-        Ok(Outcome::Holdings {
-            node,
-            changed,
-            prepared,
-            ..
-        }) => Some(Holdings::new(node, &changed, &prepared)),
+        Ok(Outcome::Holdings { node, changed, prepared, .. }) => {
+            Some(Holdings::new(node, &changed, &prepared))
+        }
         _ => None,
     }
 }
 
 impl Holdings {
     fn new<T>(node: NodeId, changed: &[Update], prepared: &[(T, Vec<Update>)]) -> Self {
-        let mut holdings = Self {
-            node: node.0,
-            prepared_count: prepared.len(),
-            ..Self::default()
-        };
-        for update in changed
-            .iter()
-            .filter(|update| update.account != PROBE_ACCOUNT)
-        {
+        let mut holdings = Self { node: node.0, prepared_count: prepared.len(), ..Self::default() };
+        for update in changed.iter().filter(|update| update.account != PROBE_ACCOUNT) {
             holdings.transfers.entry(update.account).or_default().0 += update.delta;
         }
         let in_doubt_updates = prepared.iter().flat_map(|(_, updates)| updates);
@@ -230,12 +211,7 @@ pub(super) fn check_atomicity(node_count: u16, reported: &Transfers, audit: Audi
 
 /// Reports transactions that stay in doubt, or nodes that did not respond.
 fn describe_unfinished(audit: &Audit) -> Option<(Failure, String)> {
-    let Audit {
-        holdings,
-        unresponsive_nodes,
-        grace_period: configured_grace_period,
-        ..
-    } = audit;
+    let Audit { holdings, unresponsive_nodes, grace_period: configured_grace_period, .. } = audit;
     if !unresponsive_nodes.is_empty() {
         let unresponsive_nodes: Vec<_> =
             unresponsive_nodes.iter().map(ToString::to_string).collect();
@@ -249,9 +225,7 @@ fn describe_unfinished(audit: &Audit) -> Option<(Failure, String)> {
         let detail = "unchecked: no node reports its accounts".to_owned();
         return Some((Failure::Inconclusive, detail));
     }
-    let stuck_holdings = holdings
-        .iter()
-        .find(|holdings| holdings.prepared_count > 0)?;
+    let stuck_holdings = holdings.iter().find(|holdings| holdings.prepared_count > 0)?;
     configured_grace_period.map(|grace_period| {
         let detail = format!(
             "{} transactions are still prepared at node {}, {} s after the load, although every node is healthy",
@@ -279,9 +253,8 @@ fn check_balances(
         // Check each account separately. Otherwise a transfer with an unknown outcome on another
         // account could hide a lost transfer, or one that committed although its client was told of
         // an abort.
-        for account in accounts
-            .filter(|account| stores_account(node, **account))
-            .collect::<BTreeSet<_>>()
+        for account in
+            accounts.filter(|account| stores_account(node, **account)).collect::<BTreeSet<_>>()
         {
             let (committed_count, unknown_count) =
                 reported.accounts.get(account).copied().unwrap_or_default();
@@ -333,26 +306,14 @@ mod tests {
     /// One of two nodes, with `applied_count` applied and `in_doubt_count` in-doubt transfers on account 7.
     fn node_holdings(node: u16, applied_count: i64, in_doubt_count: usize) -> Holdings {
         let sign = if node == 1 { -1 } else { 1 };
-        let update = |delta| Update {
-            node: NodeId(node),
-            account: 7,
-            delta,
-        };
+        let update = |delta| Update { node: NodeId(node), account: 7, delta };
         let prepared = vec![((), vec![update(sign)]); in_doubt_count];
         Holdings::new(NodeId(node), &[update(sign * applied_count)], &prepared)
     }
 
     fn is_atomic(committed_count: u64, unknown_count: u64, holdings: &[Holdings]) -> bool {
-        let audit = Audit {
-            holdings: holdings.to_vec(),
-            ..Audit::default()
-        };
-        check_atomicity(
-            2,
-            &reported_transfers(committed_count, unknown_count),
-            audit,
-        )
-        .ok
+        let audit = Audit { holdings: holdings.to_vec(), ..Audit::default() };
+        check_atomicity(2, &reported_transfers(committed_count, unknown_count), audit).ok
     }
 
     /// On account 7, clients saw `done` transfers commit, and do not know the outcome of `open`
@@ -373,33 +334,16 @@ mod tests {
 
     #[test]
     fn transfer_applied_everywhere_or_in_doubt_is_atomic() {
-        assert!(is_atomic(
-            3,
-            0,
-            &[node_holdings(1, 3, 0), node_holdings(2, 3, 0)]
-        ));
-        assert!(is_atomic(
-            3,
-            1,
-            &[node_holdings(1, 4, 0), node_holdings(2, 3, 1)]
-        ));
+        assert!(is_atomic(3, 0, &[node_holdings(1, 3, 0), node_holdings(2, 3, 0)]));
+        assert!(is_atomic(3, 1, &[node_holdings(1, 4, 0), node_holdings(2, 3, 1)]));
         assert!(is_atomic(3, 1, &[node_holdings(2, 3, 1)]), "node 1 is gone");
     }
 
     #[test]
     fn partial_lost_and_extra_transfers_are_not_atomic() {
-        assert!(
-            !is_atomic(3, 1, &[node_holdings(1, 4, 0), node_holdings(2, 3, 0)]),
-            "half"
-        );
-        assert!(
-            !is_atomic(4, 0, &[node_holdings(1, 3, 0), node_holdings(2, 3, 0)]),
-            "lost"
-        );
-        assert!(
-            !is_atomic(2, 0, &[node_holdings(1, 3, 0), node_holdings(2, 3, 0)]),
-            "more"
-        );
+        assert!(!is_atomic(3, 1, &[node_holdings(1, 4, 0), node_holdings(2, 3, 0)]), "half");
+        assert!(!is_atomic(4, 0, &[node_holdings(1, 3, 0), node_holdings(2, 3, 0)]), "lost");
+        assert!(!is_atomic(2, 0, &[node_holdings(1, 3, 0), node_holdings(2, 3, 0)]), "more");
         assert!(!is_atomic(0, 0, &[]), "no node was asked");
     }
 
@@ -411,10 +355,7 @@ mod tests {
             holdings.transfers.insert(8, (delta * transfers_on_8, 0));
             holdings
         };
-        let audit = Audit {
-            holdings: vec![holdings_of(1), holdings_of(2)],
-            ..Audit::default()
-        };
+        let audit = Audit { holdings: vec![holdings_of(1), holdings_of(2)], ..Audit::default() };
         check_atomicity(2, &reported_on_accounts(&[(7, (4, 0)), (8, (0, 1))]), audit).ok
     }
 
@@ -450,11 +391,7 @@ mod tests {
         audit.grace_period = Some(RESOLVE_TIMEOUT);
         let check = check_atomicity(2, &reported, audit);
         assert!(!check.ok && check.is_broken(), "{check:?}");
-        assert!(
-            check.detail.contains("prepared at node 2"),
-            "{}",
-            check.detail
-        );
+        assert!(check.detail.contains("prepared at node 2"), "{}", check.detail);
     }
 
     #[test]
@@ -467,10 +404,7 @@ mod tests {
         };
         let check = check_atomicity(2, &reported_transfers(3, 0), audit);
         assert!(!check.ok && !check.is_broken(), "{check:?}");
-        assert_eq!(
-            check.detail,
-            "unchecked: node 2 runs, and does not report its accounts"
-        );
+        assert_eq!(check.detail, "unchecked: node 2 runs, and does not report its accounts");
     }
 
     #[test]
@@ -485,21 +419,10 @@ mod tests {
         };
         let (node_1, node_2) = (node_holdings(1, 3, 0), node_holdings(2, 3, 0));
         let warning = warning_for(std::slice::from_ref(&node_2), &[], 2).expect("node 1 is gone");
-        assert!(
-            warning.starts_with("unread: at the end only node 2 "),
-            "{warning}"
-        );
-        assert_eq!(
-            warning_for(std::slice::from_ref(&node_1), &[], 1),
-            None,
-            "there is no other"
-        );
+        assert!(warning.starts_with("unread: at the end only node 2 "), "{warning}");
+        assert_eq!(warning_for(std::slice::from_ref(&node_1), &[], 1), None, "there is no other");
         assert_eq!(warning_for(&[node_1.clone(), node_2], &[], 2), None);
-        assert_eq!(
-            warning_for(&[node_1], &[NodeId(2)], 2),
-            None,
-            "it is unchecked"
-        );
+        assert_eq!(warning_for(&[node_1], &[NodeId(2)], 2), None, "it is unchecked");
     }
 
     fn schedule(fault: &str) -> Schedule {
@@ -543,15 +466,9 @@ mod tests {
     fn a_cluster_is_healthy_again_when_its_faults_end_with_the_run() {
         for fault in ["isolate:2@1s", "drop:50%@1s", "slow:2x50@1s"] {
             assert!(has_permanent_network_fault(&schedule(fault)), "{fault}");
-            assert!(
-                !has_permanent_network_fault(&schedule(&format!("{fault}+2s"))),
-                "{fault}"
-            );
+            assert!(!has_permanent_network_fault(&schedule(&format!("{fault}+2s"))), "{fault}");
         }
-        assert!(
-            !has_permanent_network_fault(&schedule("pause:2@1s")),
-            "it goes on after the run"
-        );
+        assert!(!has_permanent_network_fault(&schedule("pause:2@1s")), "it goes on after the run");
     }
 
     #[test]
@@ -560,10 +477,7 @@ mod tests {
         let is_atomic = |balances: [i64; 3]| {
             let holdings = (1..).zip(balances).map(|(node, balance)| Holdings {
                 node,
-                transfers: (balance != 0)
-                    .then_some((7, (balance, 0)))
-                    .into_iter()
-                    .collect(),
+                transfers: (balance != 0).then_some((7, (balance, 0))).into_iter().collect(),
                 prepared_count: 0,
             });
             let audit = Audit {

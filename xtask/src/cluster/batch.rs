@@ -41,10 +41,7 @@ impl Batch {
         let (mut lines, mut plans) = (Vec::new(), Vec::new());
         for arguments in commands {
             let quoted_args: Vec<_> = arguments.iter().map(|word| quoted(word)).collect();
-            lines.push(format!(
-                "cargo xtask cluster {} --seed {seed}",
-                quoted_args.join(" ")
-            ));
+            lines.push(format!("cargo xtask cluster {} --seed {seed}", quoted_args.join(" ")));
             let flags = parse_flags(arguments)?;
             let variants = catalogue.variants(&flags.algorithm, Defaults::Drop)?;
             let mut command_plans = plan::build_plans(&flags, &variants, &[], hosts, seed)?;
@@ -56,11 +53,7 @@ impl Batch {
         for plan in &mut plans {
             plan.measures_idle = false;
         }
-        Ok(Self {
-            command: lines.join("\n"),
-            plans,
-            catalogue,
-        })
+        Ok(Self { command: lines.join("\n"), plans, catalogue })
     }
 
     /// The regions of `--regions` and `--nodes-at` among `arguments`, as items of a new `--nodes-at`
@@ -75,15 +68,10 @@ impl Batch {
         let mut region_items: Vec<_> = match &flags.node_regions {
             Some(list) => list.split(',').map(str::to_owned).collect(),
             // A name also matches without its punctuation.
-            None => region_names
-                .iter()
-                .map(|name| name.replace(',', ""))
-                .collect(),
+            None => region_names.iter().map(|name| name.replace(',', "")).collect(),
         };
         let best_region = prediction::best_leader(plan).map(|best_region| best_region.region);
-        let best_index = region_names
-            .iter()
-            .position(|name| Some(name) == best_region.as_ref());
+        let best_index = region_names.iter().position(|name| Some(name) == best_region.as_ref());
         region_items[..=best_index.unwrap_or(0)].rotate_right(1);
         Ok(region_items)
     }
@@ -115,21 +103,13 @@ impl Batch {
         let environment = environment_of(&self.plans, hosts);
         let (parent_dir, mut runs) = (clusters_dir(), Vec::new());
         for plan in &self.plans {
-            let job = Job {
-                plan,
-                catalogue: self.catalogue,
-                hosts,
-                parent_dir: &parent_dir,
-            };
+            let job = Job { plan, catalogue: self.catalogue, hosts, parent_dir: &parent_dir };
             let (run, error) = execute_job(&job).await;
             match error {
                 None => eshowln!("{} {}", progress_prefix(), run.preview()),
-                Some(error) => eshowln!(
-                    "{} error: {}: {}",
-                    progress_prefix(),
-                    plan.title(),
-                    one_line(&error)
-                ),
+                Some(error) => {
+                    eshowln!("{} error: {}: {}", progress_prefix(), plan.title(), one_line(&error))
+                }
             }
             runs.push(run);
         }

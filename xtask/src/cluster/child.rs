@@ -47,11 +47,7 @@ pub(crate) struct StartupExit {
 impl fmt::Display for StartupExit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let description = describe_exit(self.status);
-        f.write_str(&describe_failure(
-            self.node,
-            &description,
-            self.stderr.as_deref(),
-        ))
+        f.write_str(&describe_failure(self.node, &description, self.stderr.as_deref()))
     }
 }
 
@@ -160,21 +156,12 @@ impl Child {
             let Ok(Ok(status)) = status else {
                 return Err(self.error_with_log("closed its output"));
             };
-            return Err(StartupExit {
-                node: self.node,
-                status,
-                stderr: self.stderr_tail(),
-            }
-            .into());
+            return Err(StartupExit { node: self.node, status, stderr: self.stderr_tail() }.into());
         };
         let Ready { node_address } = serde_json::from_str(&line)
             .with_context(|| format!("node {} said {line:?}", self.node))?;
         if node_address.node != self.node {
-            bail!(
-                "node {} says that it is node {}",
-                self.node,
-                node_address.node
-            );
+            bail!("node {} says that it is node {}", self.node, node_address.node);
         }
         Ok(node_address)
     }
@@ -210,9 +197,7 @@ impl Child {
     /// # Errors
     /// If the node has exited.
     pub(crate) async fn send_peers(&mut self, peers: &[NodeAddress]) -> anyhow::Result<()> {
-        let mut line = serde_json::to_string(&Peers {
-            peers: peers.to_vec(),
-        })?;
+        let mut line = serde_json::to_string(&Peers { peers: peers.to_vec() })?;
         line.push('\n');
         let write_result = self.stdin.write_all(line.as_bytes()).await;
         write_result.map_err(|_| self.error_with_log("exited before it received its peers"))
@@ -227,9 +212,7 @@ impl Child {
         command: &str,
         timeout: Duration,
     ) -> anyhow::Result<bool> {
-        let mut line = serde_json::to_string(&DiskCommand {
-            fault: command.to_owned(),
-        })?;
+        let mut line = serde_json::to_string(&DiskCommand { fault: command.to_owned() })?;
         line.push('\n');
         let write_result = self.stdin.write_all(line.as_bytes()).await;
         write_result
@@ -289,11 +272,7 @@ impl Child {
     pub(crate) async fn kill(&mut self) {
         // Ignore the error: the process may have exited already.
         let _ = self.signal(Signal::KILL);
-        if self.host.is_some()
-            && time::timeout(KILL_TIMEOUT, self.process.wait())
-                .await
-                .is_err()
-        {
+        if self.host.is_some() && time::timeout(KILL_TIMEOUT, self.process.wait()).await.is_err() {
             // The machine is not responding. Its processes exit when the connection closes.
             let _ = self.process.start_kill();
         }
@@ -324,11 +303,7 @@ impl Child {
 
     /// An error about this node, with the tail of its standard error.
     pub(crate) fn error_with_log(&self, description: &str) -> anyhow::Error {
-        anyhow!(describe_failure(
-            self.node,
-            description,
-            self.stderr_tail().as_deref()
-        ))
+        anyhow!(describe_failure(self.node, description, self.stderr_tail().as_deref()))
     }
 
     /// The last lines of the node's standard error.
@@ -411,13 +386,9 @@ mod tests {
 
     fn is_executable_busy(error: &anyhow::Error) -> bool {
         let kind = |cause: &(dyn std::error::Error + 'static)| {
-            cause
-                .downcast_ref::<std::io::Error>()
-                .map(std::io::Error::kind)
+            cause.downcast_ref::<std::io::Error>().map(std::io::Error::kind)
         };
-        error
-            .chain()
-            .any(|cause| kind(cause) == Some(std::io::ErrorKind::ExecutableFileBusy))
+        error.chain().any(|cause| kind(cause) == Some(std::io::ErrorKind::ExecutableFileBusy))
     }
 
     const TIMEOUT: Duration = Duration::from_secs(20);
@@ -426,15 +397,8 @@ mod tests {
     #[tokio::test]
     async fn error_quotes_the_output_of_a_node_that_exits_immediately() {
         let script = Script::new("ends", "echo 'error: no such key' >&2; exit 2");
-        let error = script
-            .start()
-            .wait_until_ready(TIMEOUT)
-            .await
-            .expect_err("it ended");
-        assert_eq!(
-            error.to_string(),
-            "node 2 ended with status 2; it said: error: no such key"
-        );
+        let error = script.start().wait_until_ready(TIMEOUT).await.expect_err("it ended");
+        assert_eq!(error.to_string(), "node 2 ended with status 2; it said: error: no such key");
         assert!(error.is::<StartupExit>());
     }
 
@@ -442,14 +406,9 @@ mod tests {
     async fn waiting_for_a_silent_node_times_out() {
         let script = Script::new("mute", "exec sleep 1000");
         let mut child = script.start();
-        let error = child
-            .wait_until_ready(Duration::from_millis(20))
-            .await
-            .expect_err("it says nothing");
-        assert_eq!(
-            error.to_string(),
-            "node 2 is not ready, and showed no progress for 0.02 s"
-        );
+        let error =
+            child.wait_until_ready(Duration::from_millis(20)).await.expect_err("it says nothing");
+        assert_eq!(error.to_string(), "node 2 is not ready, and showed no progress for 0.02 s");
         child.kill().await;
     }
 
@@ -489,15 +448,7 @@ mod tests {
         let mut child = script.start();
         let address = child.wait_until_ready(TIMEOUT).await.expect("it is ready");
         child.send_peers(&[address]).await.expect("it listens");
-        assert_eq!(
-            child
-                .stdout
-                .next_line()
-                .await
-                .expect("it speaks")
-                .as_deref(),
-            Some("heard")
-        );
+        assert_eq!(child.stdout.next_line().await.expect("it speaks").as_deref(), Some("heard"));
         child.stop(TIMEOUT).await.expect("it ends well");
         let log = fs::read_to_string(script.directory.path().join("log")).expect("it wrote");
         // The shell may add that its own child was terminated.
@@ -509,27 +460,18 @@ mod tests {
 
     #[tokio::test]
     async fn a_stopped_node_is_killed_too() {
-        let script = Script::new(
-            "stopped",
-            &format!("{PRINT_READY_COMMAND}; exec sleep 1000"),
-        );
+        let script = Script::new("stopped", &format!("{PRINT_READY_COMMAND}; exec sleep 1000"));
         let mut child = script.start();
         child.wait_until_ready(TIMEOUT).await.expect("it is ready");
         child.signal(Signal::STOP).expect("it runs");
         assert_eq!(child.exit_description(), None);
         child.kill().await;
-        assert_eq!(
-            child.exit_description().as_deref(),
-            Some("was ended by signal 9")
-        );
+        assert_eq!(child.exit_description().as_deref(), Some("was ended by signal 9"));
     }
 
     #[tokio::test]
     async fn dropping_a_child_kills_its_process() {
-        let script = Script::new(
-            "dropped",
-            &format!("{PRINT_READY_COMMAND}; exec sleep 1000"),
-        );
+        let script = Script::new("dropped", &format!("{PRINT_READY_COMMAND}; exec sleep 1000"));
         let mut child = script.start();
         child.wait_until_ready(TIMEOUT).await.expect("it is ready");
         let pid = child.pid().expect("it runs here");
@@ -542,8 +484,6 @@ mod tests {
                 tokio::task::yield_now().await;
             }
         };
-        time::timeout(TIMEOUT, wait_for_exit)
-            .await
-            .expect("it ends");
+        time::timeout(TIMEOUT, wait_for_exit).await.expect("it ends");
     }
 }

@@ -54,11 +54,8 @@ mod tests {
     #[test]
     fn a_livelock_needs_both_retries_and_a_stall() {
         let is_livelock = |completed, retries, stall_ms| {
-            let contention = Contention {
-                completed,
-                retries,
-                longest_stall: Duration::from_millis(stall_ms),
-            };
+            let contention =
+                Contention { completed, retries, longest_stall: Duration::from_millis(stall_ms) };
             let second = Duration::from_secs(1);
             contention.describe_livelock(3 * second, second).is_some()
         };

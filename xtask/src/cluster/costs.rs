@@ -53,10 +53,7 @@ impl Costs {
     /// Whether both samples are complete and comparable. A node may have joined since `older`, but
     /// none may be missing, because counters outlive their process.
     fn is_complete(&self, older: &Self) -> bool {
-        let has_lost_node = older
-            .nodes
-            .keys()
-            .any(|node| !self.nodes.contains_key(node));
+        let has_lost_node = older.nodes.keys().any(|node| !self.nodes.contains_key(node));
         !(has_lost_node || self.missing.counters || older.missing.counters)
     }
 
@@ -73,10 +70,7 @@ impl Costs {
 
     /// The ballots that all proposers have lost since `older`; none if they are not all known.
     pub(crate) fn lost_ballots(&self, older: &Self) -> Option<u64> {
-        let lost_ballots = self
-            .deltas_since(older)
-            .get(Inspection::LOST_BALLOTS)
-            .copied();
+        let lost_ballots = self.deltas_since(older).get(Inspection::LOST_BALLOTS).copied();
         lost_ballots.filter(|_| self.is_complete(older))
     }
 
@@ -169,11 +163,7 @@ fn stages(counters: &Counters) -> Stages {
         sync: sync_us,
         // An operation can commit before this node's own sync finishes. The remainder is then not
         // network time.
-        network: if remainder_us < 0.0 {
-            f64::NAN
-        } else {
-            remainder_us
-        },
+        network: if remainder_us < 0.0 { f64::NAN } else { remainder_us },
         apply: apply_us,
     }
 }
@@ -185,44 +175,24 @@ mod tests {
 
     fn costs(nodes: &[(u16, &[(&str, u64)])], cpu_ms: u64) -> Costs {
         let counters = |counters: &[(&str, u64)]| {
-            let entries = counters
-                .iter()
-                .map(|(name, count)| ((*name).to_owned(), *count));
+            let entries = counters.iter().map(|(name, count)| ((*name).to_owned(), *count));
             entries.collect()
         };
         Costs {
             nodes: nodes.iter().map(|(node, c)| (*node, counters(c))).collect(),
-            usage: Usage {
-                cpu_time: Duration::from_millis(cpu_ms),
-                rss_bytes_max: None,
-            },
+            usage: Usage { cpu_time: Duration::from_millis(cpu_ms), rss_bytes_max: None },
             missing: MissingData::default(),
         }
     }
 
     #[test]
     fn costs_are_differences_over_all_nodes() {
-        let before = costs(
-            &[
-                (1, &[("messages", 10), ("syncs", 1)]),
-                (2, &[("messages", 5)]),
-            ],
-            100,
-        );
-        let after = costs(
-            &[
-                (1, &[("messages", 50), ("syncs", 11)]),
-                (2, &[("messages", 25)]),
-            ],
-            120,
-        );
+        let before = costs(&[(1, &[("messages", 10), ("syncs", 1)]), (2, &[("messages", 5)])], 100);
+        let after =
+            costs(&[(1, &[("messages", 50), ("syncs", 11)]), (2, &[("messages", 25)])], 120);
         let per_operation = after.per_operation(&before, 10);
         assert_eq!(
-            (
-                per_operation.messages,
-                per_operation.syncs,
-                per_operation.bytes
-            ),
+            (per_operation.messages, per_operation.syncs, per_operation.bytes),
             (6.0, 1.0, 0.0)
         );
         assert_eq!(per_operation.cpu_us, 2000.0);
@@ -233,10 +203,7 @@ mod tests {
     fn costs_are_unknown_if_a_node_did_not_report() {
         let both_nodes = costs(&[(1, &[("messages", 10)]), (2, &[("messages", 5)])], 100);
         let single_node = costs(&[(2, &[("messages", 25)])], 120);
-        assert_eq!(
-            single_node.per_operation(&both_nodes, 10),
-            PerOperation::default()
-        );
+        assert_eq!(single_node.per_operation(&both_nodes, 10), PerOperation::default());
         // Without a first sample, node 1's totals are not the increase during the run.
         let mut before = single_node.clone();
         before.add_counters(NodeId(1), None);
@@ -271,10 +238,7 @@ mod tests {
             0,
         );
         let stages = after.stages(&before);
-        assert_eq!(
-            (stages.queue, stages.sync, stages.apply),
-            (10.0, 200.0, 0.0)
-        );
+        assert_eq!((stages.queue, stages.sync, stages.apply), (10.0, 200.0, 0.0));
         assert_eq!(stages.network, 790.0);
     }
 
@@ -297,10 +261,7 @@ mod tests {
         let mut costs = Costs::default();
         for rss_bytes_max in [None, Some(7)] {
             let cpu = Duration::from_secs(1);
-            costs.add_usage(Some(Usage {
-                cpu_time: cpu,
-                rss_bytes_max,
-            }));
+            costs.add_usage(Some(Usage { cpu_time: cpu, rss_bytes_max }));
         }
         assert!(costs.missing.memory && !costs.missing.usage);
     }

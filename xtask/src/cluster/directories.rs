@@ -45,10 +45,7 @@ pub(crate) fn source_tree_in_use() -> Option<PathBuf> {
 fn current_dir_and_source_tree() -> (PathBuf, PathBuf) {
     let current_dir = env::current_dir().unwrap_or_else(|_| PathBuf::from("."));
     let source_tree = root_dir();
-    (
-        current_dir,
-        source_tree.canonicalize().unwrap_or(source_tree),
-    )
+    (current_dir, source_tree.canonicalize().unwrap_or(source_tree))
 }
 
 /// `configured_dir`, if it is set. Otherwise `target` in the source tree if the tool is
@@ -114,9 +111,7 @@ fn check_mode_preserved(directory: &Path) -> anyhow::Result<()> {
 }
 
 fn unsuitable_directory(problem: String) -> anyhow::Error {
-    refusal(format!(
-        "{problem}; set {TARGET_DIR_VARIABLE} to a directory on a local disk"
-    ))
+    refusal(format!("{problem}; set {TARGET_DIR_VARIABLE} to a directory on a local disk"))
 }
 
 /// Creates a new directory. If the name is taken, appends a number: two measurements may start in
@@ -180,10 +175,7 @@ fn format_command_line(args: &[String]) -> String {
 fn format_seeded_command(args: impl Iterator<Item = OsString>, seed: u64) -> String {
     let args = to_lossy_strings(args);
     let mut line = format_command_line(&args);
-    if !args
-        .iter()
-        .any(|arg| arg == "--seed" || arg.starts_with("--seed="))
-    {
+    if !args.iter().any(|arg| arg == "--seed" || arg.starts_with("--seed=")) {
         line.push_str(&format!(" --seed {seed}"));
     }
     line
@@ -270,16 +262,12 @@ mod tests {
     #[test]
     fn unexpanded_tilde_is_rejected() {
         for requested_dir in ["~/reports", "~", "~me/x"] {
-            let error = validate_out_dir(requested_dir.as_ref())
-                .expect_err(requested_dir)
-                .to_string();
+            let error =
+                validate_out_dir(requested_dir.as_ref()).expect_err(requested_dir).to_string();
             assert!(error.ends_with("write the full path"), "{error}");
         }
         let requested_dir = Path::new("./~");
-        assert_eq!(
-            validate_out_dir(requested_dir).expect("it says where"),
-            requested_dir
-        );
+        assert_eq!(validate_out_dir(requested_dir).expect("it says where"), requested_dir);
     }
 
     #[test]
@@ -294,11 +282,7 @@ mod tests {
     #[test]
     fn command_with_a_non_utf8_path_is_reported() {
         use std::os::unix::ffi::OsStringExt as _;
-        let args = [
-            b"cluster".to_vec(),
-            b"--out".to_vec(),
-            b"\xe9t\xe9".to_vec(),
-        ];
+        let args = [b"cluster".to_vec(), b"--out".to_vec(), b"\xe9t\xe9".to_vec()];
         let args = args.into_iter().map(OsString::from_vec);
         assert_eq!(
             format_seeded_command(args, 7),

@@ -48,15 +48,8 @@ impl Observations {
         is_livelocked: bool,
     ) -> Vec<(DefectKind, String)> {
         let mut reasons = self.missed_faults.clone();
-        if let Some(check) = self
-            .check
-            .as_ref()
-            .filter(|check| check.ok && check.operations == 0)
-        {
-            reasons.push(format!(
-                "unchecked: the {} check had no operation to judge",
-                check.kind
-            ));
+        if let Some(check) = self.check.as_ref().filter(|check| check.ok && check.operations == 0) {
+            reasons.push(format!("unchecked: the {} check had no operation to judge", check.kind));
         }
         if records.found_nothing() > 0 {
             reasons.push(format!(
@@ -66,10 +59,8 @@ impl Observations {
                 plan.workload.payload
             ));
         }
-        let mut defects: Vec<_> = reasons
-            .into_iter()
-            .map(|reason| (DefectKind::Measurement, reason))
-            .collect();
+        let mut defects: Vec<_> =
+            reasons.into_iter().map(|reason| (DefectKind::Measurement, reason)).collect();
         if is_livelocked {
             // The lack of progress is the result.
         } else if let Some(reason) = nothing_done(counts) {
@@ -97,17 +88,14 @@ pub(super) fn build_run_report(
     let measurements = records.recorder().measured();
     let measured_seconds = plan.window.measured.as_secs_f64();
     let mut evidence = RunEvidence::of(&measurements, plan.client_count, plan.rate);
-    let rate_shortfall = plan
-        .rate
-        .and_then(|_| missed_rate(&measurements, measured_seconds));
+    let rate_shortfall = plan.rate.and_then(|_| missed_rate(&measurements, measured_seconds));
     // With faults, operations pile up during the outage.
     let is_fault_free = plan.faults.faults.is_empty();
     evidence.rate = rate_shortfall.filter(|_| is_fault_free);
     let counts = measurements.counts;
     // Nodes on other machines do not share the cores of this one.
-    evidence.processes_and_cores = plan
-        .is_local()
-        .then(|| (u32::from(plan.process_count()) + 1, cores()));
+    evidence.processes_and_cores =
+        plan.is_local().then(|| (u32::from(plan.process_count()) + 1, cores()));
     evidence.check.clone_from(&observations.check);
     let mut run = settings_only_run(plan, observations.contract);
     run.judge(&evidence);
@@ -133,10 +121,7 @@ pub(super) fn build_run_report(
     let verdict = &mut run.verdict;
     let is_livelocked = livelock.is_some();
     verdict.reasons.extend(livelock);
-    if let Some(timeout) = plan
-        .election_timeout
-        .filter(|_| variant::uses_lease(&plan.options))
-    {
+    if let Some(timeout) = plan.election_timeout.filter(|_| variant::uses_lease(&plan.options)) {
         verdict.reasons.push(format!(
             "lease: its length follows from an election timeout of {timeout:?}, which also delays a failover"
         ));
@@ -152,13 +137,8 @@ pub(super) fn build_run_report(
         ),
         None => {}
     }
-    verdict
-        .reasons
-        .extend(observations.misplaced_leader_warning.clone());
-    let counts_without_failures = Counts {
-        failed: 0,
-        ..counts
-    };
+    verdict.reasons.extend(observations.misplaced_leader_warning.clone());
+    let counts_without_failures = Counts { failed: 0, ..counts };
     if is_fault_free
         && plan.rate.is_none()
         && counts.done > 0
@@ -198,16 +178,13 @@ pub(super) fn build_run_report(
     }
     run.stages_us = costs_after.stages(costs_before);
     run.per_operation = costs_after.per_operation(costs_before, completed_count);
-    run.per_operation
-        .set_retries(contention.retries_per_operation());
+    run.per_operation.set_retries(contention.retries_per_operation());
     // Zero means unknown: the process that did not report may have been the largest.
     run.rss_bytes_max = match costs_after.missing.memory {
         true => 0,
         false => costs_after.usage.rss_bytes_max.unwrap_or(0),
     };
-    run.idle_cores = observations
-        .idle_cores
-        .map(|cores| (cores * 1e4).round() / 1e4);
+    run.idle_cores = observations.idle_cores.map(|cores| (cores * 1e4).round() / 1e4);
     run.longest_stall_ms = Some(contention.longest_stall.as_millis() as f64);
     // In an open loop the scheduler, not the cluster, decides which client gets an operation.
     let fairness = records.breakdown().fairness(plan.client_count);
@@ -446,10 +423,7 @@ mod tests {
         assert!(livelocked_run.verdict.valid, "{:?}", livelocked_run.verdict);
         assert!(livelocked_run.livelocked && livelocked_run.throughput_ops == 0.0);
         assert_eq!(
-            (
-                livelocked_run.longest_stall_ms,
-                livelocked_run.per_operation.retries
-            ),
+            (livelocked_run.longest_stall_ms, livelocked_run.per_operation.retries),
             (Some(1_000.0), None)
         );
         let failed_run = run(Outcome::Failed);

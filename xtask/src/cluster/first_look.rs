@@ -11,9 +11,7 @@ pub(super) fn should_show(reports_dir: &Path) -> bool {
 
 fn has_report(reports_dir: &Path) -> bool {
     let directories = reports_dir.read_dir().into_iter().flatten().flatten();
-    directories
-        .into_iter()
-        .any(|directory| directory.path().join("report.json").exists())
+    directories.into_iter().any(|directory| directory.path().join("report.json").exists())
 }
 
 /// Prints the table of the runs so far.

@@ -61,9 +61,7 @@ pub(super) fn assign_files(
             .map_err(refused)?;
     } else if directory.is_some_and(|directory| !directory.is_dir()) {
         let file = file.display();
-        return Err(refusal(format!(
-            "--history {file}: name a file in an existing directory"
-        )));
+        return Err(refusal(format!("--history {file}: name a file in an existing directory")));
     }
     for (run_number, plan) in plans.iter_mut().enumerate() {
         if has_history(plan) {
@@ -131,10 +129,7 @@ pub(super) fn export(plan: &Plan, records: &ClientRecords) -> anyhow::Result<()>
     };
     let history = records.history().unwrap_or_default();
     let write_result = match plan.shard_count {
-        Some(_) => write_file(
-            &transaction_calls(records.transactions().unwrap_or_default()),
-            file,
-        ),
+        Some(_) => write_file(&transaction_calls(records.transactions().unwrap_or_default()), file),
         None if is_directory(file) => write_per_key(history, file),
         None => write_file(&register_calls(history), file),
     };
@@ -170,12 +165,8 @@ fn write_per_key(history: &[Entry], directory: &Path) -> io::Result<usize> {
             "nil".clone_into(&mut call.argument);
         }
         call.invoked_at = just_after(call.invoked_at);
-        call.completion = call
-            .completion
-            .map(|(time, value)| (just_after(time), value));
-        let calls = calls_of_key
-            .entry(key)
-            .or_insert_with(|| vec![initial_write()]);
+        call.completion = call.completion.map(|(time, value)| (just_after(time), value));
+        let calls = calls_of_key.entry(key).or_insert_with(|| vec![initial_write()]);
         calls.push(call);
     }
     fs::create_dir_all(directory)?;
@@ -224,11 +215,9 @@ fn calls_by_key(
     for entry in history {
         let (function, key, written_value) = match &entry.operation {
             kv::Operation::Get { key } => ("read", key_interner.intern(key), None),
-            kv::Operation::Put { key, value } => (
-                "write",
-                key_interner.intern(key),
-                Some(value_interner.intern(value)),
-            ),
+            kv::Operation::Put { key, value } => {
+                ("write", key_interner.intern(key), Some(value_interner.intern(value)))
+            }
             other => unreachable!("the load only reads and writes: {other:?}"),
         };
         let result = entry.outcome.as_ref().map(|outcome| match outcome {
@@ -265,9 +254,7 @@ fn transaction_calls(history: &[serializable::Entry]) -> Vec<Call> {
             function: "txn",
             invoked_at: entry.invoked,
             argument: format_steps(false),
-            completion: entry
-                .returned
-                .map(|returned| (returned, format_steps(true))),
+            completion: entry.returned.map(|returned| (returned, format_steps(true))),
         }
     };
     history.iter().map(to_call).collect()
@@ -281,9 +268,7 @@ fn write_edn(calls: &[Call], out: &mut impl Write) -> io::Result<()> {
     let end_time = calls
         .iter()
         .map(|call| {
-            call.completion
-                .as_ref()
-                .map_or(call.invoked_at, |(completed_at, _)| *completed_at)
+            call.completion.as_ref().map_or(call.invoked_at, |(completed_at, _)| *completed_at)
         })
         .max()
         .unwrap_or(Time::from_nanos(0));
@@ -358,20 +343,13 @@ mod tests {
             invoked: Time::from_nanos(invoked_ns),
             returned: Some(Time::from_nanos(invoked_ns + 1)),
             operation: kv::Operation::Get { key: key.clone() },
-            outcome: Some(kv::Outcome::Value {
-                position: 0,
-                version: Version(version),
-                value,
-            }),
+            outcome: Some(kv::Outcome::Value { position: 0, version: Version(version), value }),
         };
         let timed_out_write = Entry {
             client: 7,
             invoked: Time::from_nanos(3),
             returned: None,
-            operation: kv::Operation::Put {
-                key: key.clone(),
-                value: value.clone(),
-            },
+            operation: kv::Operation::Put { key: key.clone(), value: value.clone() },
             outcome: None,
         };
         let history = [read(5, 1, value), timed_out_write, read(1, 0, Bytes::new())];
@@ -397,11 +375,8 @@ mod tests {
             operation,
             outcome,
         };
-        let absent_outcome = kv::Outcome::Value {
-            position: 0,
-            version: Version::ZERO,
-            value: Bytes::new(),
-        };
+        let absent_outcome =
+            kv::Outcome::Value { position: 0, version: Version::ZERO, value: Bytes::new() };
         let (key, value) = ("b".into(), "v".into());
         let history = [
             entry(kv::Operation::Get { key: "a".into() }, Some(absent_outcome)),

@@ -15,20 +15,13 @@ const MEASUREMENT_WINDOW: Duration = Duration::from_millis(750);
 /// no per-thread accounting.
 pub(super) async fn measure_cores(nodes: &Nodes) -> Option<f64> {
     let pids = nodes.local_pids()?;
-    let read_thread_times = || -> Option<Vec<_>> {
-        pids.iter()
-            .map(|pid| proc::thread_cpu_times(*pid).ok())
-            .collect()
-    };
+    let read_thread_times =
+        || -> Option<Vec<_>> { pids.iter().map(|pid| proc::thread_cpu_times(*pid).ok()).collect() };
     sleep(SETTLE_TIME).await;
     let (started_at, times_before) = (Instant::now(), read_thread_times()?);
     sleep(MEASUREMENT_WINDOW).await;
     let (elapsed, times_after) = (started_at.elapsed(), read_thread_times()?);
-    if times_after
-        .iter()
-        .flat_map(SortedMap::values)
-        .all(Duration::is_zero)
-    {
+    if times_after.iter().flat_map(SortedMap::values).all(Duration::is_zero) {
         // The nodes have done work, so the kernel is not accounting for it.
         return None;
     }

@@ -17,10 +17,8 @@ impl Nodes {
         for leader in leaders.into_values() {
             *group_count_by_leader.entry(leader).or_default() += 1;
         }
-        let busiest_leader = group_count_by_leader
-            .into_iter()
-            .rev()
-            .max_by_key(|(_, count)| *count);
+        let busiest_leader =
+            group_count_by_leader.into_iter().rev().max_by_key(|(_, count)| *count);
         busiest_leader.map(|(leader, _)| leader)
     }
 
@@ -64,9 +62,7 @@ impl Nodes {
                     else {
                         break;
                     };
-                    let round = status
-                        .log()
-                        .and_then(|log| parse_election_round(&log.epoch));
+                    let round = status.log().and_then(|log| parse_election_round(&log.epoch));
                     rounds.extend(round.map(|round| (group, round)));
                 }
                 rounds
@@ -89,16 +85,11 @@ impl Nodes {
         let mut transfers = JoinSet::new();
         for group in group_ids(group_count) {
             let group_client = self.operator().group(group);
-            let (target, timeout) = (
-                preferred_leader(group, &nodes),
-                TRANSFER_TIMEOUT + self.slack(),
-            );
+            let (target, timeout) =
+                (preferred_leader(group, &nodes), TRANSFER_TIMEOUT + self.slack());
             // A failed transfer is harmless: the group still has a leader.
             transfers.spawn(async move {
-                group_client
-                    .transfer_leadership(target, timeout)
-                    .await
-                    .is_ok()
+                group_client.transfer_leadership(target, timeout).await.is_ok()
             });
         }
         transfers.join_all().await;
@@ -106,10 +97,8 @@ impl Nodes {
             // A Multi-Paxos node that has granted a lease rejects a transfer to itself as busy. Only
             // the leader can end that lease early.
             if let Some(leader) = self.leader().await.filter(|leader| *leader != nodes[0]) {
-                let (transfer, timeout) = (
-                    Manage::Transfer(Some(nodes[0])),
-                    TRANSFER_TIMEOUT + self.slack(),
-                );
+                let (transfer, timeout) =
+                    (Manage::Transfer(Some(nodes[0])), TRANSFER_TIMEOUT + self.slack());
                 let _ = self.operator().manage_at(leader, transfer, timeout).await;
             }
             return;
@@ -155,9 +144,7 @@ pub(crate) fn misplaced_leader_warning(leader: Option<NodeId>) -> Option<String>
 
 /// The round in the epoch of a node's log: a term of Raft, or the first number of a ballot.
 fn parse_election_round(epoch: &str) -> Option<u64> {
-    let digits = epoch
-        .split(|character: char| !character.is_ascii_digit())
-        .next();
+    let digits = epoch.split(|character: char| !character.is_ascii_digit()).next();
     digits?.parse().ok()
 }
 

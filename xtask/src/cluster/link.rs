@@ -7,15 +7,7 @@ use net_quic::LinkControl;
 use std::time::Duration;
 
 /// Keys before `=`.
-const LINK_KEYS: [&str; 7] = [
-    "delay",
-    "jitter",
-    "loss",
-    "dup",
-    "reorder",
-    "bandwidth",
-    "mtu",
-];
+const LINK_KEYS: [&str; 7] = ["delay", "jitter", "loss", "dup", "reorder", "bandwidth", "mtu"];
 /// Loopback carries larger packets than a real network, which would multiply the throughput under loss.
 pub(super) const DEFAULT_MTU_COMMAND: &str = "mtu 1500";
 /// The [`slack`] of a link in round trips.
@@ -41,9 +33,8 @@ impl Links {
             refusal(format!("invalid --link '{spec}': {reason}"))
         };
         for part in spec.into_iter().flat_map(|spec| spec.split(',')) {
-            let (key, value) = part
-                .split_once('=')
-                .map_or((part, ""), |(k, v)| (k.trim(), v.trim()));
+            let (key, value) =
+                part.split_once('=').map_or((part, ""), |(k, v)| (k.trim(), v.trim()));
             if key == "planet" {
                 if value != AWS5 {
                     return Err(invalid_link_error(format!(
@@ -68,14 +59,9 @@ impl Links {
         // Validate durations and rates with the emulator's own parser.
         let validator = LinkControl::new(0);
         for command in commands_by_node.iter().flatten() {
-            validator
-                .command(command)
-                .map_err(|error| invalid_link_error(error.reason))?;
+            validator.command(command).map_err(|error| invalid_link_error(error.reason))?;
         }
-        Ok(Self {
-            commands: commands_by_node,
-            regions,
-        })
+        Ok(Self { commands: commands_by_node, regions })
     }
 
     /// Places node *i* in region *i*. Loss and jitter of `--link` apply in addition.
@@ -176,10 +162,7 @@ pub(super) fn slack(round_trip: Duration) -> Duration {
 
 /// Limits the packets of every node that has emulated links, unless `--link` sets an MTU.
 fn add_default_mtu(commands_by_node: &mut [Vec<String>]) {
-    for commands in commands_by_node
-        .iter_mut()
-        .filter(|commands| !commands.is_empty())
-    {
+    for commands in commands_by_node.iter_mut().filter(|commands| !commands.is_empty()) {
         if !commands.iter().any(|command| command.starts_with("mtu ")) {
             commands.push(DEFAULT_MTU_COMMAND.to_owned());
         }
@@ -229,10 +212,7 @@ mod tests {
             assert_eq!(links.delay_max(), Duration::from_millis(22), "{spec}");
         }
         let jumbo_links = Links::new(Some("mtu=9000,bandwidth=1Gbit"), 3).expect("it is good");
-        assert_eq!(
-            jumbo_links.commands_for(NodeId(1)),
-            ["mtu 9000", "bandwidth 1Gbit"]
-        );
+        assert_eq!(jumbo_links.commands_for(NodeId(1)), ["mtu 9000", "bandwidth 1Gbit"]);
         assert!(Links::new(None, 3).expect("none is good").is_unemulated());
     }
 

@@ -38,9 +38,8 @@ const SINGLE_PACKET_PAYLOAD_MAX: u32 = 1024;
 /// `echo`. A round trip between two nodes of the same machine is assumed to take as long. None without a
 /// valid run.
 pub(crate) fn echo_round_trip_us(runs: &[Run]) -> Option<f64> {
-    let echo_run = runs
-        .iter()
-        .find(|run| run.algorithm == Baseline::Echo.name() && run.verdict.valid)?;
+    let echo_run =
+        runs.iter().find(|run| run.algorithm == Baseline::Echo.name() && run.verdict.valid)?;
     Some(echo_run.latency_us.p50 as f64)
 }
 
@@ -138,11 +137,7 @@ impl ProbeFile {
         let mut buffer = vec![0; write_bytes + BLOCK_BYTES];
         // Some file systems compress.
         rand::fill(&mut buffer[..]);
-        Ok(Self {
-            file,
-            direct_file,
-            buffer,
-        })
+        Ok(Self { file, direct_file, buffer })
     }
 
     /// Writes the block with this index. Returns the number of bytes written.
@@ -187,9 +182,7 @@ pub(crate) fn disk_bandwidth(
         let spawn = |probe| scope.spawn(move || write_until_deadline(probe));
         let writers: Vec<_> = files.into_iter().map(spawn).collect();
         let results = writers.into_iter().map(|writer| writer.join());
-        results
-            .map(|result| result.map_err(|_| io::Error::other(PANIC_MESSAGE))?)
-            .collect()
+        results.map(|result| result.map_err(|_| io::Error::other(PANIC_MESSAGE))?).collect()
     });
     let (byte_counts, write_durations): (Vec<usize>, Vec<Duration>) =
         write_results?.into_iter().unzip();
@@ -200,9 +193,7 @@ pub(crate) fn disk_bandwidth(
 /// Writes a block into preallocated space and syncs it, as a log does, until it is stopped; at least once.
 fn time_syncs(path: &Path, stop_rx: &mpsc::Receiver<()>) -> io::Result<Vec<Duration>> {
     let probe = ProbeFile::create(path, BLOCK_BYTES)?;
-    let (file, write) = (&probe.file, |block_index| {
-        probe.write(block_index % BLOCK_COUNT)
-    });
+    let (file, write) = (&probe.file, |block_index| probe.write(block_index % BLOCK_COUNT));
     (0..BLOCK_COUNT).try_for_each(|block_index| write(block_index).map(drop))?;
     file.sync()?;
     let mut sync_times = Vec::new();
@@ -242,22 +233,14 @@ mod tests {
             assert_eq!(floor.ratio, 900.0 / floor_us);
         }
         run.coordinator = Some("replicated".to_owned());
-        assert_eq!(
-            floor_of(&run),
-            None,
-            "its coordinator commits to a log of its own"
-        );
+        assert_eq!(floor_of(&run), None, "its coordinator commits to a log of its own");
         run.coordinator = None;
         let mut read_only_run = run.clone();
         read_only_run.writes_us = None;
         assert_eq!(floor_of(&read_only_run), None);
         let mut large_payload_run = run.clone();
         large_payload_run.payload = 65_536;
-        assert_eq!(
-            floor_of(&large_payload_run),
-            None,
-            "the echo returns the whole value"
-        );
+        assert_eq!(floor_of(&large_payload_run), None, "the echo returns the whole value");
         run.durability = Durability::Memory;
         assert_eq!(floor_of(&run).expect("it is an algorithm").least_us, 120.0);
         run.algorithm = "echo".to_owned();

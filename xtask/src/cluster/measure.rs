@@ -63,9 +63,7 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
     let timeout = plan.startup_timeout(nodes.slack()) + 4 * startup_duration;
     wait_until_serving(&load, &mut nodes, timeout).await?;
     if contract == Contract::ReplicatedLog {
-        nodes
-            .spread_leaders(plan.group_count, plan.node_count)
-            .await;
+        nodes.spread_leaders(plan.group_count, plan.node_count).await;
     }
     load::trial(&load).await?;
     // An echo server keeps nothing that could be read.
@@ -114,11 +112,8 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
     let outages = Arc::clone(&load.outages);
     let load = Arc::into_inner(load).context("every client has ended")?;
     let records = load.records.close();
-    let CheckedRecords {
-        records,
-        check,
-        uncompared_warning,
-    } = check_records(plan, contract, &nodes, records, unchecked_reason).await?;
+    let CheckedRecords { records, check, uncompared_warning } =
+        check_records(plan, contract, &nodes, records, unchecked_reason).await?;
     let faults = injector.reports(&outages, &recoveries, &plan.sites);
     // Connected clients would send liveness probes to the idle nodes.
     drop(load.caller);
@@ -144,9 +139,7 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
     if let Some(disconnection) = disconnection {
         run.invalidate(model::DefectKind::Disconnected, disconnection);
     }
-    run.verdict
-        .reasons
-        .extend(unread_warning.or(uncompared_warning));
+    run.verdict.reasons.extend(unread_warning.or(uncompared_warning));
     run.verdict.reasons.extend(memory_fs_warning(job).await);
     let shared_machine_warning = is_machine_shared.then(|| neighbours::WARNING.to_owned());
     run.verdict.reasons.extend(shared_machine_warning);
@@ -242,27 +235,18 @@ async fn check_records(
             true => Some(audit::audit(nodes, plan).await),
             false => None,
         };
-        let uncompared_warning = audit
-            .as_ref()
-            .and_then(|audit| audit.single_node_warning(plan.node_count));
+        let uncompared_warning =
+            audit.as_ref().and_then(|audit| audit.single_node_warning(plan.node_count));
         let check =
             audit.map(|audit| audit::check_atomicity(plan.node_count, records.transfers(), audit));
-        return Ok(CheckedRecords {
-            records,
-            check,
-            uncompared_warning,
-        });
+        return Ok(CheckedRecords { records, check, uncompared_warning });
     }
     let check_task = interrupt::computed(move || {
         let check = match is_sharded {
             true => verify::check_serializable(&records, unchecked_reason),
             false => verify::check_linearizable(&records, unchecked_reason),
         };
-        CheckedRecords {
-            records,
-            check,
-            uncompared_warning: None,
-        }
+        CheckedRecords { records, check, uncompared_warning: None }
     });
     check_task.await
 }
@@ -300,10 +284,7 @@ async fn read_written(
         None => load::read_written(load, timeout, &mut on_progress).await?,
     };
     if let Some(progress) = progress {
-        progress.end(&format!(
-            "done in {:.1} s",
-            started_at.elapsed().as_secs_f64()
-        ));
+        progress.end(&format!("done in {:.1} s", started_at.elapsed().as_secs_f64()));
     }
     Ok(unread_keys)
 }
@@ -375,31 +356,18 @@ async fn run_window(
     let mut watcher = RecoveryWatcher::new(operator, plan.process_count(), outages, load.began);
     let is_in_window = |event: &FaultEvent| event.at <= plan.window.measured;
     for event in injector.events().into_iter().filter(is_in_window) {
-        monitor_until(
-            load,
-            nodes,
-            &injector,
-            &mut progress,
-            window_start + event.at,
-        )
-        .await?;
+        monitor_until(load, nodes, &injector, &mut progress, window_start + event.at).await?;
         let is_injection = event.is_injection();
         let leaders = match is_injection && load.contract != Contract::Register {
             true => nodes.leaders().await,
             false => BTreeMap::new(),
         };
         // Without a leader, the target is the node to which most clients send.
-        let preferred_node = load
-            .current_node()
-            .filter(|_| load.contract == Contract::Register);
+        let preferred_node = load.current_node().filter(|_| load.contract == Contract::Register);
         let since_warmup = |time: Duration| time.saturating_sub(plan.window.warmup);
         let mut targets =
             match is_injection && !injector.is_after_measurement(since_warmup(load.now())) {
-                true => {
-                    injector
-                        .select_targets(event.fault_index, nodes, preferred_node)
-                        .await?
-                }
+                true => injector.select_targets(event.fault_index, nodes, preferred_node).await?,
                 false => Vec::new(),
             };
         let started_at = load.now();
@@ -414,9 +382,7 @@ async fn run_window(
             load.outages.begins(event.fault_index, started_at);
             watcher.on_fault(event.fault_index, started_at, targets.clone(), &leaders);
         }
-        injector
-            .apply_event(event, since_warmup(started_at), targets.clone(), nodes)
-            .await?;
+        injector.apply_event(event, since_warmup(started_at), targets.clone(), nodes).await?;
         load.reach(nodes.addresses());
         if has_targets {
             // Operations that began during the injection may not be affected.
@@ -466,9 +432,7 @@ async fn end_faults(
 ) -> anyhow::Result<()> {
     let is_after_window = |event: &FaultEvent| event.at > plan.window.measured;
     for event in injector.events().into_iter().filter(is_after_window) {
-        injector
-            .apply_event(event, event.at, Vec::new(), nodes)
-            .await?;
+        injector.apply_event(event, event.at, Vec::new(), nodes).await?;
         load.reach(nodes.addresses());
     }
     Ok(())

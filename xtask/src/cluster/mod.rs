@@ -95,10 +95,8 @@ pub(crate) fn command(flags: &ClusterFlags, catalogue: Catalogue) -> anyhow::Res
         None => ReportDir::new()?,
     };
     crate::output::eshowln!("seed {seed}");
-    let skipped_algorithms: Vec<_> = selected_algorithms
-        .into_iter()
-        .filter(|name| !algorithms.contains(name))
-        .collect();
+    let skipped_algorithms: Vec<_> =
+        selected_algorithms.into_iter().filter(|name| !algorithms.contains(name)).collect();
     if !skipped_algorithms.is_empty() {
         let skipped_names = skipped_algorithms.join(", ");
         crate::output::eshowln!("without {skipped_names}, which cannot be split like this");
@@ -106,20 +104,14 @@ pub(crate) fn command(flags: &ClusterFlags, catalogue: Catalogue) -> anyhow::Res
     let regions = plans.iter().map(|plan| plan.links.region_names());
     if let Some(names @ [_, ..]) = regions.max_by_key(|names| names.len()) {
         let placements = (1..).zip(names);
-        let placements: Vec<_> = placements
-            .map(|(node, name)| format!("node {node} in {name}"))
-            .collect();
+        let placements: Vec<_> =
+            placements.map(|(node, name)| format!("node {node} in {name}")).collect();
         crate::output::eshowln!("regions: {}", placements.join(", "));
     }
     let shells = OpenShells::default();
     let run_future = async {
         let hosts = Hosts::open(&host_specs, &flags.ssh, &shells).await?;
-        let run_set = RunSet {
-            flags,
-            catalogue,
-            plans: &plans,
-            hosts: &hosts,
-        };
+        let run_set = RunSet { flags, catalogue, plans: &plans, hosts: &hosts };
         run_all(&run_set, seed, &directory.path).await
     };
     // The shells remove directories and processes on other machines, after a Ctrl-C too.
@@ -145,12 +137,7 @@ pub(crate) async fn run_without_report(
     let parent_dir = clusters_dir();
     let mut runs = Vec::new();
     for plan in &plans {
-        let job = Job {
-            plan,
-            catalogue,
-            hosts: &Hosts::default(),
-            parent_dir: &parent_dir,
-        };
+        let job = Job { plan, catalogue, hosts: &Hosts::default(), parent_dir: &parent_dir };
         runs.push(execute_job(&job).await.0);
     }
     Ok(runs)
@@ -169,10 +156,7 @@ impl ReportDir {
         let directory = clusters_dir().join(directories::utc_now());
         let create_result = directories::create_unique_dir(&directory)
             .with_context(|| create_error_message(&directory));
-        Ok(Self {
-            path: create_result.map_err(refused)?,
-            is_new: true,
-        })
+        Ok(Self { path: create_result.map_err(refused)?, is_new: true })
     }
 
     /// Creates the directory given as `--out`.
@@ -219,33 +203,19 @@ struct RunSet<'a> {
 
 impl<'a> RunSet<'a> {
     fn job(&self, plan: &'a Plan, parent_dir: &'a Path) -> Job<'a> {
-        Job {
-            plan,
-            catalogue: self.catalogue,
-            hosts: self.hosts,
-            parent_dir,
-        }
+        Job { plan, catalogue: self.catalogue, hosts: self.hosts, parent_dir }
     }
 }
 
 /// Runs all plans, one after another, and reports.
 async fn run_all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::Result<u8> {
-    let RunSet {
-        flags,
-        catalogue,
-        plans,
-        hosts,
-        ..
-    } = *run_set;
+    let RunSet { flags, catalogue, plans, hosts, .. } = *run_set;
     let parent_dir = clusters_dir();
     // Capture this first: the source tree may change during the runs.
     let environment = environment_of(plans, hosts);
     let build_report = |runs, searches| {
-        let mut report = Report::new(
-            directories::command_line_with_seed(seed),
-            environment.clone(),
-            runs,
-        );
+        let mut report =
+            Report::new(directories::command_line_with_seed(seed), environment.clone(), runs);
         report.searches = searches;
         report
     };
@@ -271,11 +241,7 @@ async fn run_all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::R
         let (plan_runs, error) = match flags.search_latency_bound {
             // No rate is searched for a baseline.
             Some(latency_bound) if Baseline::named(&plan.name).is_none() => {
-                let SearchOutcome {
-                    runs,
-                    search,
-                    error,
-                } = search::run(&job, latency_bound).await;
+                let SearchOutcome { runs, search, error } = search::run(&job, latency_bound).await;
                 searches.push(search);
                 (runs, error)
             }

@@ -21,19 +21,12 @@ pub(super) fn any_running() -> bool {
 fn command_lines_from_proc() -> Option<Vec<String>> {
     let processes = fs::read_dir("/proc").ok()?.flatten();
     let lines = processes.filter_map(|process| fs::read(process.path().join("cmdline")).ok());
-    Some(
-        lines
-            .map(|line| String::from_utf8_lossy(&line).replace('\0', " "))
-            .collect(),
-    )
+    Some(lines.map(|line| String::from_utf8_lossy(&line).replace('\0', " ")).collect())
 }
 
 /// The same from `ps`, for macOS.
 fn command_lines_from_ps() -> Option<Vec<String>> {
-    let output = process::Command::new("ps")
-        .args(["-A", "-ww", "-o", "args="])
-        .output()
-        .ok()?;
+    let output = process::Command::new("ps").args(["-A", "-ww", "-o", "args="]).output().ok()?;
     let lines = String::from_utf8_lossy(&output.stdout);
     Some(lines.lines().map(str::to_owned).collect())
 }

@@ -82,12 +82,8 @@ pub(super) fn adapt_to_machine(config: &mut Config, address: IpAddr) -> Vec<Stri
     let identity = &mut config.identity;
     let mut files = vec![format!("node-{}.toml", config.node)];
     files.extend(
-        [
-            &mut identity.certificate,
-            &mut identity.key,
-            &mut identity.authority,
-        ]
-        .map(strip_directory),
+        [&mut identity.certificate, &mut identity.key, &mut identity.authority]
+            .map(strip_directory),
     );
     config.listen.set_ip(address);
     if let Some(supervisor) = &mut config.supervisor {

@@ -140,16 +140,9 @@ impl Nodes {
         for child in children.values_mut() {
             child.send_peers(&node_addresses).await?;
         }
-        let addresses: BTreeMap<_, _> = node_addresses
-            .iter()
-            .map(|address| (NodeId(address.node), address.address))
-            .collect();
-        let operator = client(
-            Role::Operator,
-            self.directory.path(),
-            addresses.clone(),
-            None,
-        )?;
+        let addresses: BTreeMap<_, _> =
+            node_addresses.iter().map(|address| (NodeId(address.node), address.address)).collect();
+        let operator = client(Role::Operator, self.directory.path(), addresses.clone(), None)?;
         (self.operator, self.addresses) = (Some(Arc::new(operator)), addresses);
         Ok(())
     }
@@ -171,8 +164,7 @@ impl Nodes {
         };
         let files = adapt_to_machine(&mut config, host.address());
         write_config(&config, directory)?;
-        host.upload_files(&self.cluster_name, directory, &files)
-            .await?;
+        host.upload_files(&self.cluster_name, directory, &files).await?;
         if format_for_cluster.is_some() {
             host.format_disk(&self.cluster_name, node).await?;
         }
@@ -192,12 +184,7 @@ impl Nodes {
     /// # Errors
     /// When no socket can be opened.
     pub(crate) fn client_with_link(&self, link: Option<&LinkControl>) -> anyhow::Result<Client> {
-        client(
-            Role::Client,
-            self.directory.path(),
-            self.addresses.clone(),
-            link,
-        )
+        client(Role::Client, self.directory.path(), self.addresses.clone(), link)
     }
 
     /// The machine of a node, or none for this one; the name of the cluster there; and the local
@@ -373,17 +360,16 @@ impl Nodes {
     pub(crate) fn reap(&mut self) {
         let (crash_logs, retired_costs) = (&mut self.crash_logs, &mut self.retired_costs);
         let paused = &mut self.paused;
-        self.children
-            .retain(|node, child| match child.exit_description() {
-                None => true,
-                Some(exit_description) => {
-                    crash_logs.insert(*node, child.error_with_log(&exit_description).to_string());
-                    paused.remove(node);
-                    retired_costs.add_counters(*node, None);
-                    retired_costs.add_usage(None);
-                    false
-                }
-            });
+        self.children.retain(|node, child| match child.exit_description() {
+            None => true,
+            Some(exit_description) => {
+                crash_logs.insert(*node, child.error_with_log(&exit_description).to_string());
+                paused.remove(node);
+                retired_costs.add_counters(*node, None);
+                retired_costs.add_usage(None);
+                false
+            }
+        });
     }
 
     /// Nodes that exited unexpectedly, with the tail of their standard error.
@@ -402,10 +388,8 @@ impl Nodes {
             self.save_counters(&[node]).await;
         }
         let counters = self.last_counters.remove(&node);
-        let child = self
-            .children
-            .remove(&node)
-            .ok_or_else(|| anyhow!("node {node} does not run"))?;
+        let child =
+            self.children.remove(&node).ok_or_else(|| anyhow!("node {node} does not run"))?;
         self.paused.remove(&node);
         self.retired_costs.add_counters(node, counters);
         self.retired_costs.add_usage(child.usage().await.ok());
@@ -435,9 +419,7 @@ impl Nodes {
         }
         let mut config = self.read_config(node)?;
         config.listen = self.addresses[&node];
-        Ok(ListeningNode::wait_until_ready(
-            self.spawn_node(config, None).await?,
-        ))
+        Ok(ListeningNode::wait_until_ready(self.spawn_node(config, None).await?))
     }
 
     fn read_config(&self, node: NodeId) -> anyhow::Result<Config> {
@@ -456,9 +438,7 @@ impl Nodes {
     /// Starts a node while others run.
     async fn launch(&mut self, config: &Config) -> anyhow::Result<()> {
         let child = self.spawn_node(config.clone(), None).await?;
-        self.admit(ListeningNode::wait_until_ready(child).await?)
-            .await
-            .map(drop)
+        self.admit(ListeningNode::wait_until_ready(child).await?).await.map(drop)
     }
 
     /// Sends a node the addresses of the others, and returns its ID.
@@ -467,10 +447,7 @@ impl Nodes {
     /// If it has exited meanwhile.
     pub(crate) async fn admit(
         &mut self,
-        ListeningNode {
-            mut child,
-            address: node_address,
-        }: ListeningNode,
+        ListeningNode { mut child, address: node_address }: ListeningNode,
     ) -> anyhow::Result<NodeId> {
         let node = NodeId(node_address.node);
         self.addresses.insert(node, node_address.address);
@@ -478,10 +455,7 @@ impl Nodes {
         let addresses: Vec<_> = self
             .addresses
             .iter()
-            .map(|(node, address)| NodeAddress {
-                node: node.0,
-                address: *address,
-            })
+            .map(|(node, address)| NodeAddress { node: node.0, address: *address })
             .collect();
         child.send_peers(&addresses).await?;
         self.children.insert(node, child);
@@ -493,10 +467,7 @@ impl Nodes {
     /// # Errors
     /// When the node does not run.
     pub(crate) fn signal(&self, node: NodeId, signal: Signal) -> anyhow::Result<()> {
-        self.children
-            .get(&node)
-            .ok_or_else(|| anyhow!("node {node} does not run"))?
-            .signal(signal)
+        self.children.get(&node).ok_or_else(|| anyhow!("node {node} does not run"))?.signal(signal)
     }
 
     /// The process id of a node.
@@ -529,12 +500,7 @@ pub(super) fn client(
 ) -> anyhow::Result<Client> {
     let files = Files::of(role, directory);
     let identity = Identity::load(&files.certificate, &files.key, &files.authority)?;
-    Ok(Client::connect(
-        addresses,
-        &identity,
-        Limits::default(),
-        link,
-    )?)
+    Ok(Client::connect(addresses, &identity, Limits::default(), link)?)
 }
 
 /// Timeout for reading a node's counters before it is stopped. Without them the costs of the whole
@@ -568,11 +534,7 @@ impl Nodes {
     pub(crate) fn stderr_tail(&self) -> String {
         let tails = self.children.values().filter_map(Child::stderr_tail);
         let tails: Vec<_> = tails.collect();
-        if tails.is_empty() {
-            "the nodes logged nothing".to_owned()
-        } else {
-            tails.join("; ")
-        }
+        if tails.is_empty() { "the nodes logged nothing".to_owned() } else { tails.join("; ") }
     }
 }
 

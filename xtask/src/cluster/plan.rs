@@ -139,9 +139,7 @@ impl Plan {
     /// How much longer an operation may take because of the emulated links of nodes and clients.
     pub(crate) fn slack(&self) -> Duration {
         let site_rtt_max = self.sites.iter().map(Site::round_trip_max).max();
-        self.links
-            .slack()
-            .max(link::slack(site_rtt_max.unwrap_or_default()))
+        self.links.slack().max(link::slack(site_rtt_max.unwrap_or_default()))
     }
 
     /// The number of clients at the site with this index.
@@ -374,10 +372,7 @@ fn check_flags(flags: &ClusterFlags, variants: &[Variant]) -> anyhow::Result<()>
             "--coordinator is for twophase; {name} has no coordinator that could be elsewhere"
         )));
     }
-    for variant in variants
-        .iter()
-        .filter(|variant| !variant.options.is_empty())
-    {
+    for variant in variants.iter().filter(|variant| !variant.options.is_empty()) {
         if flags.shards.is_some()
             || (coordinator == Coordinator::Replicated
                 && !variant::node_options(variant.algorithm, &variant.options).is_empty())
@@ -409,9 +404,8 @@ fn check_flags(flags: &ClusterFlags, variants: &[Variant]) -> anyhow::Result<()>
             "--clients: several numbers are for a closed loop; with --rate or --search give one",
         ));
     }
-    if let Some(setting) = sweep::swept_settings(flags)
-        .first()
-        .filter(|_| flags.search_latency_bound.is_some())
+    if let Some(setting) =
+        sweep::swept_settings(flags).first().filter(|_| flags.search_latency_bound.is_some())
     {
         return Err(refusal(format!(
             "--search finds one rate for each algorithm; give one value for {}",
@@ -437,9 +431,7 @@ fn check_data_placement(
         )));
     }
     if flags.site_key_fraction > 0.0 && site_count == 0 {
-        return Err(refusal(
-            "--site-keys needs sites; add --clients-at, --proposers or --regions",
-        ));
+        return Err(refusal("--site-keys needs sites; add --clients-at, --proposers or --regions"));
     }
     if flags.site_key_fraction > 0.0 && point.key_count < site_count as u64 {
         return Err(refusal(format!(
@@ -503,9 +495,7 @@ fn build_template(
         payload: point.payload as usize,
         seed,
     };
-    workload
-        .validate()
-        .map_err(|error| refusal(error.to_string()))?;
+    workload.validate().map_err(|error| refusal(error.to_string()))?;
     let regions_file = flags.regions.iter();
     let regions_spec = regions_file.map(|file| format!("regions={}", file.display()));
     let link_parts: Vec<_> = regions_spec.chain(flags.link.clone()).collect();
@@ -522,16 +512,12 @@ fn build_template(
         swept_settings: sweep::swept_settings(flags),
         rate: flags.rate,
         workload,
-        participant_count: flags
-            .participants
-            .filter(|count| *count != point.node_count),
+        participant_count: flags.participants.filter(|count| *count != point.node_count),
         site_keys: flags.site_key_fraction,
         window: Window {
             warmup: Duration::from_secs_f64(flags.warmup_seconds),
             measured: measured_time,
-            timeout: flags
-                .timeout_ms
-                .map_or(DEFAULT_CLIENT_TIMEOUT, Duration::from_millis),
+            timeout: flags.timeout_ms.map_or(DEFAULT_CLIENT_TIMEOUT, Duration::from_millis),
         },
         scales_timeout_with_links: flags.timeout_ms.is_none(),
         durability: flags.durability,
@@ -568,9 +554,8 @@ impl Plan {
         let lease_election_timeout = LEASE_ROUND_TRIPS * self.links.round_trip_max();
         let needs_longer_timeout = variant::uses_lease(&variant.options)
             && lease_election_timeout > *raft::Options::default().election_timeout.start();
-        let election_timeout = self
-            .election_timeout
-            .or(needs_longer_timeout.then_some(lease_election_timeout));
+        let election_timeout =
+            self.election_timeout.or(needs_longer_timeout.then_some(lease_election_timeout));
         Self {
             name: variant.algorithm.to_owned(),
             options: variant.options.clone(),

@@ -39,16 +39,10 @@ pub(super) fn best_leader(plan: &Plan) -> Option<BestLeader> {
         return None;
     }
     let mean_write_us = |leader| {
-        let write_latencies = plan
-            .sites
-            .iter()
-            .map(|site| Some(predict_with_leader(plan, site, leader)?.write));
+        let write_latencies =
+            plan.sites.iter().map(|site| Some(predict_with_leader(plan, site, leader)?.write));
         let total_latency: Option<Duration> = write_latencies.sum();
-        Some(
-            total_latency?
-                .checked_div(plan.sites.len() as u32)?
-                .as_micros() as u64,
-        )
+        Some(total_latency?.checked_div(plan.sites.len() as u32)?.as_micros() as u64)
     };
     let regions = (1..).map(NodeId).zip(plan.links.region_names());
     let (leader, region) = regions.min_by_key(|(node, _)| mean_write_us(*node))?;
@@ -71,9 +65,7 @@ fn predict_with_leader(plan: &Plan, site: &Site, leader: NodeId) -> Option<Predi
     }
     let round_trip = |a: NodeId, b: NodeId| match a == b {
         true => Duration::ZERO,
-        false => plan
-            .links
-            .round_trip(usize::from(a.0) - 1, usize::from(b.0) - 1),
+        false => plan.links.round_trip(usize::from(a.0) - 1, usize::from(b.0) - 1),
     };
     let quorum_rtt = |node: NodeId, phase: &str, confirmed_peer: Option<NodeId>| {
         let quorum_size = option_value(phase).and_then(|quorum_size| quorum_size.parse().ok());
@@ -127,15 +119,9 @@ mod tests {
                 best_leader(&build_plans(&flags, &[algorithm], &[], &[], 7).expect(line)[0])?;
             Some((leader.region, leader.write_us, leader.current_write_us))
         };
-        assert_eq!(
-            best_of("raft", ""),
-            Some(("canada".into(), 175_200, 249_000))
-        );
+        assert_eq!(best_of("raft", ""), Some(("canada".into(), 175_200, 249_000)));
         let reordered_flags = "--nodes-at canada,sãopaulo,singapore,california,ireland";
-        assert_eq!(
-            best_of("raft", reordered_flags),
-            Some(("canada".into(), 175_200, 175_200))
-        );
+        assert_eq!(best_of("raft", reordered_flags), Some(("canada".into(), 175_200, 175_200)));
         assert_eq!(
             best_of("multipaxos", "--clients-at singapore"),
             Some(("singapore".into(), 176_000, 312_000))

@@ -35,12 +35,7 @@ pub(crate) struct Sample {
 
 impl Sample {
     fn new(node: NodeId, received_at: Duration, group: GroupInspection) -> Self {
-        Self {
-            received_at,
-            node,
-            leader: group.leader,
-            applied: group.applied.unwrap_or_default(),
-        }
+        Self { received_at, node, leader: group.leader, applied: group.applied.unwrap_or_default() }
     }
 }
 
@@ -226,25 +221,14 @@ impl RecoveryWatcher {
         targets: Vec<NodeId>,
         previous_leaders: &BTreeMap<u32, NodeId>,
     ) {
-        let timeline = Timeline {
-            injected_at,
-            targets,
-            ..Timeline::default()
-        };
-        let leaders = previous_leaders
-            .iter()
-            .map(|(group, leader)| (*group, Some(leader.0)));
+        let timeline = Timeline { injected_at, targets, ..Timeline::default() };
+        let leaders = previous_leaders.iter().map(|(group, leader)| (*group, Some(leader.0)));
         // A node with a single group reports it as group 0.
         let leaderless_group = previous_leaders.is_empty().then_some((0, None));
-        let timelines = leaders
-            .chain(leaderless_group)
-            .map(|(group, previous_leader)| {
-                let timeline = Timeline {
-                    previous_leader,
-                    ..timeline.clone()
-                };
-                ((fault_index, group), timeline)
-            });
+        let timelines = leaders.chain(leaderless_group).map(|(group, previous_leader)| {
+            let timeline = Timeline { previous_leader, ..timeline.clone() };
+            ((fault_index, group), timeline)
+        });
         let mut state = lock(&self.state);
         state.supersede_recovered(|earlier_fault| self.outages.is_back(earlier_fault));
         state.timelines.extend(timelines);
@@ -278,9 +262,7 @@ impl RecoveryWatcher {
     pub(crate) fn on_targets_returned(&mut self, fault_index: usize) {
         let returned_at = self.started_at.elapsed();
         let mut state = lock(&self.state);
-        let timelines = state
-            .timelines
-            .range_mut((fault_index, 0)..(fault_index + 1, 0));
+        let timelines = state.timelines.range_mut((fault_index, 0)..(fault_index + 1, 0));
         for (_, timeline) in timelines.filter(|(_, timeline)| !timeline.targets.is_empty()) {
             timeline.catch_up_start = Some((returned_at, None));
             timeline.lagging_targets.clone_from(&timeline.targets);
@@ -345,17 +327,14 @@ async fn poll_node(
         is_idle = !has_open_phase;
         let text = operator.inspect(node, RESPONSE_TIMEOUT).await;
         let received_at = started_at.elapsed();
-        let inspection = text
-            .ok()
-            .and_then(|text| serde_json::from_str::<Inspection>(&text).ok());
+        let inspection = text.ok().and_then(|text| serde_json::from_str::<Inspection>(&text).ok());
         let mut state = lock(&state);
         match inspection {
             None => last_response_at = None,
             Some(inspection) => {
                 if let Some(last_response_at) = last_response_at.replace(received_at) {
-                    state.max_poll_gap = state
-                        .max_poll_gap
-                        .max(received_at.saturating_sub(last_response_at));
+                    state.max_poll_gap =
+                        state.max_poll_gap.max(received_at.saturating_sub(last_response_at));
                 }
                 let groups = inspection.groups().into_iter();
                 let samples: BTreeMap<_, _> = groups
@@ -384,9 +363,7 @@ impl Recoveries {
     /// The recovery from a fault; `outage` is the outage that it caused.
     pub(crate) fn for_fault(&self, fault_index: usize, outage: Option<Away>) -> Option<Recovery> {
         let state = lock(&self.0);
-        let timelines = state
-            .timelines
-            .range((fault_index, 0)..(fault_index + 1, 0));
+        let timelines = state.timelines.range((fault_index, 0)..(fault_index + 1, 0));
         let mut timeline = Timeline::merge(timelines.map(|(_, timeline)| timeline))?;
         // A restart or membership change interrupts service only after a delay.
         timeline.injected_at = outage.map_or(timeline.injected_at, |outage| outage.since);
@@ -407,12 +384,7 @@ mod tests {
     }
 
     const fn sample(time_ms: u64, node: u16, leader: Option<u16>, applied: u64) -> Sample {
-        Sample {
-            received_at: ms(time_ms),
-            node: NodeId(node),
-            leader,
-            applied,
-        }
+        Sample { received_at: ms(time_ms), node: NodeId(node), leader, applied }
     }
 
     fn timeline_after_fault() -> Timeline {
@@ -480,23 +452,13 @@ mod tests {
         timeline.lagging_targets = vec![NodeId(1)];
         timeline.record_sample(sample(1_001, 2, Some(3), 0));
         timeline.record_sample(sample(1_010, 1, Some(3), 0));
-        assert_eq!(
-            (timeline.caught_up_at, timeline.catch_up_start),
-            (None, None)
-        );
+        assert_eq!((timeline.caught_up_at, timeline.catch_up_start), (None, None));
     }
 
     #[test]
     fn a_phase_ends_when_it_has_ended_in_every_group_that_was_hit() {
-        let unaffected_timeline = Timeline {
-            previous_leader: Some(2),
-            ..timeline_after_fault()
-        };
-        let mut timelines = [
-            timeline_after_fault(),
-            timeline_after_fault(),
-            unaffected_timeline,
-        ];
+        let unaffected_timeline = Timeline { previous_leader: Some(2), ..timeline_after_fault() };
+        let mut timelines = [timeline_after_fault(), timeline_after_fault(), unaffected_timeline];
         timelines[0].record_sample(sample(150, 3, Some(3), 7));
         let merge =
             |timelines: &[Timeline]| Timeline::merge(timelines.iter()).expect("there are some");
@@ -504,10 +466,7 @@ mod tests {
         timelines[1].record_sample(sample(170, 2, Some(2), 7));
         timelines[2].record_sample(sample(180, 2, Some(2), 7));
         let merged = merge(&timelines);
-        assert_eq!(
-            (merged.detected_at, merged.elected_at),
-            (Some(ms(170)), Some(ms(170)))
-        );
+        assert_eq!((merged.detected_at, merged.elected_at), (Some(ms(170)), Some(ms(170))));
     }
 
     #[test]

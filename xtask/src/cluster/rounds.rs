@@ -14,9 +14,7 @@ const NEUTRAL_FLAGS: [&str; 4] = ["--algorithm", "--json", "--out", "--seed"];
 
 /// Whether a command line asks for the default measurement.
 pub(super) fn is_default(command: &str) -> bool {
-    flags_of(command)
-        .iter()
-        .all(|(flag, _)| NEUTRAL_FLAGS.contains(flag))
+    flags_of(command).iter().all(|(flag, _)| NEUTRAL_FLAGS.contains(flag))
 }
 
 /// Splits single runs into rounds. Baselines are not ranked, so they run only once, at the end.
@@ -26,9 +24,8 @@ pub(super) fn split(mut plans: Vec<Plan>, contract_of: impl Fn(&str) -> Contract
         // The warm-up is too short to touch every key, and Paxos pays more for an unknown one.
         plan.preloads_keys = contract_of(&plan.name) != Contract::AtomicCommit;
     }
-    let (baseline_plans, algorithm_plans): (Vec<_>, Vec<_>) = plans
-        .into_iter()
-        .partition(|plan| Baseline::named(&plan.name).is_some());
+    let (baseline_plans, algorithm_plans): (Vec<_>, Vec<_>) =
+        plans.into_iter().partition(|plan| Baseline::named(&plan.name).is_some());
     let rounds = (0..ROUND_COUNT).flat_map(|repetition| {
         let is_last_round = repetition == ROUND_COUNT - 1;
         algorithm_plans.iter().map(move |plan| Plan {
@@ -51,15 +48,8 @@ mod tests {
     #[test]
     fn flags_that_change_the_measurement_keep_the_long_runs() {
         assert!(is_default("cargo xtask cluster"));
-        assert!(is_default(
-            "cargo xtask cluster --algorithm raft --out=a --seed 7"
-        ));
-        for flag in [
-            "--repeat 1",
-            "--duration=8",
-            "--fault kill:leader@3s",
-            "--regions aws5",
-        ] {
+        assert!(is_default("cargo xtask cluster --algorithm raft --out=a --seed 7"));
+        for flag in ["--repeat 1", "--duration=8", "--fault kill:leader@3s", "--regions aws5"] {
             assert!(!is_default(&format!("cargo xtask cluster {flag}")));
         }
     }
@@ -70,9 +60,7 @@ mod tests {
         let single_runs =
             build_plans(&flags, &["paxos", "raft"], &baselines(), &[], 7).expect("valid flags");
         let rounds = split(single_runs.clone(), |_| Contract::Register);
-        let order = rounds
-            .iter()
-            .map(|plan| (plan.name.as_str(), plan.repetition));
+        let order = rounds.iter().map(|plan| (plan.name.as_str(), plan.repetition));
         let expected = (0..5).flat_map(|round| [("paxos", round), ("raft", round)]);
         assert!(order.eq(expected.chain(baselines().map(|(name, _)| (name, 0)))));
         assert!(rounds.iter().all(|plan| plan.preloads_keys));

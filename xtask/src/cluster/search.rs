@@ -98,8 +98,7 @@ impl Bisection {
         self.remaining_steps = self.remaining_steps.saturating_sub(1);
         if is_sustained {
             self.highest_sustained_rate = Some(
-                self.highest_sustained_rate
-                    .map_or(rate, |sustained_rate| sustained_rate.max(rate)),
+                self.highest_sustained_rate.map_or(rate, |sustained_rate| sustained_rate.max(rate)),
             );
         } else if let Some(failed_rate) = self.lowest_failed_rate {
             self.lowest_failed_rate = Some(failed_rate.min(rate));
@@ -137,13 +136,7 @@ struct AbortedRun {
 
 /// Searches for one algorithm.
 pub(crate) async fn run(job: &Job<'_>, p99_bound: Duration) -> SearchOutcome {
-    let measure = async |plan: Plan| {
-        measure::run(&Job {
-            plan: &plan,
-            ..*job
-        })
-        .await
-    };
+    let measure = async |plan: Plan| measure::run(&Job { plan: &plan, ..*job }).await;
     let contract = job.catalogue.contract(&job.plan.name);
     search(job.plan, contract, p99_bound, measure).await
 }
@@ -166,23 +159,12 @@ async fn search(
     };
     let SearchOutcome { runs, search, .. } = &mut outcome;
     if let Err(failure) = measure_all(plan, runs, search, measure).await {
-        let AbortedRun {
-            rate,
-            window,
-            rate_percent,
-            error,
-        } = failure;
-        let plan = Plan {
-            rate,
-            window,
-            ..plan.clone()
-        };
+        let AbortedRun { rate, window, rate_percent, error } = failure;
+        let plan = Plan { rate, window, ..plan.clone() };
         let run = aborted_run(&plan, contract, &one_line(&error));
         // A run at a percentage of the found rate is not a step of the search.
         if let (Some(rate), None) = (rate, rate_percent) {
-            search
-                .steps
-                .push(evaluate_step(&run, rate, search.bound_us));
+            search.steps.push(evaluate_step(&run, rate, search.bound_us));
         }
         runs.push(with_rate_percent(run, rate_percent));
         outcome.error = Some(error);
@@ -204,19 +186,10 @@ async fn measure_all(
     measure: impl AsyncFn(Plan) -> anyhow::Result<Run>,
 ) -> Result<(), AbortedRun> {
     let measure_at = async |rate, window, rate_percent| {
-        let plan = Plan {
-            rate,
-            window,
-            ..plan.clone()
-        };
+        let plan = Plan { rate, window, ..plan.clone() };
         let run = measure(plan).await;
         let run = run.map(|run| with_rate_percent(run, rate_percent));
-        run.map_err(|error| AbortedRun {
-            rate,
-            window,
-            rate_percent,
-            error,
-        })
+        run.map_err(|error| AbortedRun { rate, window, rate_percent, error })
     };
     let closed_loop_run = measure_at(None, plan.window, None).await?;
     let is_serving = closed_loop_run.is_safe() && closed_loop_run.operations > 0;
@@ -230,9 +203,7 @@ async fn measure_all(
         // Two attempts for each rate: other programs use this machine too.
         for _ in 0..2 {
             let run = measure_at(Some(rate), step_window(plan.window), None).await?;
-            search
-                .steps
-                .push(evaluate_step(&run, rate, search.bound_us));
+            search.steps.push(evaluate_step(&run, rate, search.bound_us));
             if !run.is_safe() {
                 runs.push(run);
                 return Ok(());
@@ -242,10 +213,7 @@ async fn measure_all(
             }
         }
         // A lower rate may be measurable even if this one was not.
-        bisection.record_step(
-            rate,
-            search.steps.last().is_some_and(|step| step.is_sustained),
-        );
+        bisection.record_step(rate, search.steps.last().is_some_and(|step| step.is_sustained));
     }
     let Some(max_rate) = bisection.highest_sustained_rate else {
         return Ok(());
@@ -275,9 +243,7 @@ async fn measure_all(
             let run = measure_at(Some(partial_rate), plan.window, Some(rate_percent)).await?;
             if !run.is_safe() {
                 // The report takes the reason for a missing rate from the last step.
-                search
-                    .steps
-                    .push(evaluate_step(&run, partial_rate, search.bound_us));
+                search.steps.push(evaluate_step(&run, partial_rate, search.bound_us));
                 discard_rate(search, runs, run);
                 return Ok(());
             }
@@ -437,10 +403,7 @@ mod tests {
                 let mut run = valid_run();
                 (run.rate, run.latency_us.p99) = (plan.rate, 900);
                 if plan.rate.is_some_and(|rate| rate > rate_limit) {
-                    run.invalidate(
-                        DefectKind::Starved,
-                        "starved: free clients sent late".into(),
-                    );
+                    run.invalidate(DefectKind::Starved, "starved: free clients sent late".into());
                     run.invalidate(DefectKind::MissedRate, "rate: 1 of 2".into());
                 }
                 Ok(run)
@@ -454,10 +417,7 @@ mod tests {
                 && always_starved_report.contains(reason),
             "{always_starved_report}"
         );
-        assert!(
-            !always_starved_report.contains("none held"),
-            "{always_starved_report}"
-        );
+        assert!(!always_starved_report.contains("none held"), "{always_starved_report}");
         let partly_starved_report = starved_above(7_000.0).await;
         assert!(
             partly_starved_report.contains("at least ") && partly_starved_report.contains(reason),
@@ -504,10 +464,7 @@ mod tests {
         let measure = async |plan: Plan| {
             let mut run = valid_run();
             (run.rate, run.latency_us.p99) = (plan.rate, 900);
-            if let Some(rate) = plan
-                .rate
-                .filter(|_| plan.window.measured > STEP_DURATION_MAX)
-            {
+            if let Some(rate) = plan.rate.filter(|_| plan.window.measured > STEP_DURATION_MAX) {
                 run.timeouts = u64::from(rate > rate_limit);
                 full_length_run_count.set(full_length_run_count.get() + 1);
             }
@@ -522,14 +479,7 @@ mod tests {
     async fn highest_rate_is_found_with_few_full_length_runs() {
         let (outcome, _) = search_with_rate_limit(f64::MAX).await;
         let max_rate = outcome.search.rate.expect("every rate holds");
-        for (share, max_steps) in [
-            (0.97, 2),
-            (0.9, 4),
-            (0.8, 6),
-            (0.5, 8),
-            (0.3, 10),
-            (0.01, 15),
-        ] {
+        for (share, max_steps) in [(0.97, 2), (0.9, 4), (0.8, 6), (0.5, 8), (0.3, 10), (0.01, 15)] {
             let rate_limit = max_rate * share;
             let (outcome, full_length_run_count) = search_with_rate_limit(rate_limit).await;
             let rate = outcome.search.rate.expect("lower rates hold");
@@ -591,10 +541,7 @@ mod tests {
         let measure = async |plan: Plan| {
             let mut run = valid_run();
             (run.rate, run.latency_us.p99) = (plan.rate, 900);
-            match run_count
-                .replace(run_count.get() + 1)
-                .checked_sub(1 + STEPS_MAX)
-            {
+            match run_count.replace(run_count.get() + 1).checked_sub(1 + STEPS_MAX) {
                 Some(0 | 1) => run.latency_us.p99 = 90_000,
                 Some(3) => run.check.as_mut().expect("it was checked").ok = false,
                 _ => {}
@@ -615,48 +562,33 @@ mod tests {
         assert!(evaluate_step(&run, 100.0, 10_000).is_sustained);
         assert_eq!(evaluate_step(&run, 100.0, 8_999).reason, "p99 is 9000 µs");
         run.timeouts = 2;
-        assert_eq!(
-            evaluate_step(&run, 100.0, 10_000).reason,
-            "2 operations were not done"
-        );
+        assert_eq!(evaluate_step(&run, 100.0, 10_000).reason, "2 operations were not done");
         run.timeouts = 0;
         (run.operations, run.aborted) = (9_800, 200);
         assert!(evaluate_step(&run, 100.0, 10_000).is_sustained);
         run.aborted = 300;
-        assert_eq!(
-            evaluate_step(&run, 100.0, 10_000).reason,
-            "300 transactions were aborted"
-        );
+        assert_eq!(evaluate_step(&run, 100.0, 10_000).reason, "300 transactions were aborted");
         run.invalidate(DefectKind::MissedRate, "rate: too slow".to_owned());
         assert_eq!(evaluate_step(&run, 100.0, 10_000).reason, "rate: too slow");
         // A disconnected cluster gives no evidence about the system at this rate.
         let disconnection = "parted: node 1 is alone";
         run.invalidate(DefectKind::Disconnected, disconnection.to_owned());
         let step = evaluate_step(&run, 100.0, 10_000);
-        assert!(
-            step.reason == disconnection && !step.is_measured(),
-            "{step:?}"
-        );
+        assert!(step.reason == disconnection && !step.is_measured(), "{step:?}");
     }
 
     #[tokio::test]
     async fn client_limited_rate_is_reported_as_a_lower_bound() {
         // The bound is 10 ms. At 4 ms, 64 clients complete 16,000 operations per second.
-        for (service_us, rate_limit, is_capped) in [
-            (4_000, 16_000.0, true),
-            (4_000, 5_000.0, false),
-            (8_000, 8_000.0, false),
-        ] {
+        for (service_us, rate_limit, is_capped) in
+            [(4_000, 16_000.0, true), (4_000, 5_000.0, false), (8_000, 8_000.0, false)]
+        {
             let measure = async |plan: Plan| {
                 let mut run = valid_run();
                 run.faults.clear();
                 (run.rate, run.clients, run.throughput_ops) = (plan.rate, 64, rate_limit);
                 run.service_us.p50 = service_us;
-                run.latency_us.p99 = if plan.rate > Some(rate_limit) {
-                    90_000
-                } else {
-                    service_us
-                };
+                run.latency_us.p99 = if plan.rate > Some(rate_limit) { 90_000 } else { service_us };
                 Ok(run)
             };
             let text = render(search_with(measure).await);

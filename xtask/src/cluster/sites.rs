@@ -27,16 +27,10 @@ impl Site {
             Some(regions) => regions.names()[index].clone(),
             None => format!("node {}", index + 1),
         };
-        let round_trips: Vec<_> = node_indices
-            .clone()
-            .map(|node| links.round_trip(index, node))
-            .collect();
+        let round_trips: Vec<_> =
+            node_indices.clone().map(|node| links.round_trip(index, node)).collect();
         let nearest_index = node_indices.min_by_key(|node| (*node != index, round_trips[*node]));
-        Self {
-            name,
-            nearest_node_id: nearest_index.unwrap_or_default() as u16 + 1,
-            round_trips,
-        }
+        Self { name, nearest_node_id: nearest_index.unwrap_or_default() as u16 + 1, round_trips }
     }
 
     /// The node that its clients call first.
@@ -85,9 +79,7 @@ pub(super) fn at_first_nodes(count: u16, links: &Links) -> anyhow::Result<Vec<Si
             "--proposers {count} needs as many nodes, but there are {node_count}; raise --nodes"
         )));
     }
-    Ok((0..count.into())
-        .map(|index| Site::at_index(index, links))
-        .collect())
+    Ok((0..count.into()).map(|index| Site::at_index(index, links)).collect())
 }
 
 /// Parses `--clients-at`: `all`, or a list of region names and node numbers.
@@ -96,18 +88,14 @@ pub(super) fn at_first_nodes(count: u16, links: &Links) -> anyhow::Result<Vec<Si
 /// A refusal that lists the known locations.
 pub(super) fn parse(list: &str, links: &Links) -> anyhow::Result<Vec<Site>> {
     if list.trim().eq_ignore_ascii_case("all") {
-        return Ok((0..links.node_count())
-            .map(|index| Site::at_index(index, links))
-            .collect());
+        return Ok((0..links.node_count()).map(|index| Site::at_index(index, links)).collect());
     }
     let invalid_list_error =
         |reason: String| refusal(format!("invalid --clients-at '{list}': {reason}"));
     let find_region = |word: &str| links.regions()?.find(word);
     let find_node = |word: &str| {
         let node_number: usize = word.trim_start_matches("node").trim().parse().ok()?;
-        node_number
-            .checked_sub(1)
-            .filter(|index| *index < links.node_count())
+        node_number.checked_sub(1).filter(|index| *index < links.node_count())
     };
     let mut indices = Vec::new();
     for word in list.split(',').map(str::trim) {
@@ -127,10 +115,7 @@ pub(super) fn parse(list: &str, links: &Links) -> anyhow::Result<Vec<Site>> {
         }
         indices.push(index);
     }
-    Ok(indices
-        .into_iter()
-        .map(|index| Site::at_index(index, links))
-        .collect())
+    Ok(indices.into_iter().map(|index| Site::at_index(index, links)).collect())
 }
 
 #[cfg(test)]

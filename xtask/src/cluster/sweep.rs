@@ -60,8 +60,5 @@ pub(super) fn swept_settings(flags: &ClusterFlags) -> Vec<Setting> {
     ];
     value_counts.retain(|(_, length)| *length > 1);
     value_counts.sort_by_key(|(_, length)| std::cmp::Reverse(*length));
-    value_counts
-        .into_iter()
-        .map(|(setting, _)| setting)
-        .collect()
+    value_counts.into_iter().map(|(setting, _)| setting).collect()
 }

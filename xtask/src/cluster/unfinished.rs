@@ -21,10 +21,7 @@ pub(super) struct PartialReport {
 impl PartialReport {
     pub(super) fn new(directory: &Path) -> Self {
         let path = directory.join(FILE_NAME);
-        Self {
-            path,
-            saved_run_count: 0,
-        }
+        Self { path, saved_run_count: 0 }
     }
 
     /// Replaces the file. A failure does not stop the measurement.

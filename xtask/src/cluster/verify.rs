@@ -20,16 +20,11 @@ pub(crate) fn check_linearizable(
     };
     let (operation_count, failure) = match verdict {
         Err(violation) => (history.len(), Some((Failure::Violated, violation))),
-        Ok(report) => (
-            report.operations,
-            unchecked_reason.map(|reason| (Failure::Inconclusive, reason)),
-        ),
+        Ok(report) => {
+            (report.operations, unchecked_reason.map(|reason| (Failure::Inconclusive, reason)))
+        }
     };
-    Some(CheckReport::new(
-        "linearizable",
-        operation_count as u64,
-        failure,
-    ))
+    Some(CheckReport::new("linearizable", operation_count as u64, failure))
 }
 
 /// Checks a history of transactions on shards for strict serializability. None when none was recorded. `unchecked_reason` says
@@ -43,11 +38,7 @@ pub(crate) fn check_serializable(
         Err(violation) => Some((Failure::Violated, violation.to_string())),
         Ok(_) => unchecked_reason.map(|reason| (Failure::Inconclusive, reason)),
     };
-    Some(CheckReport::new(
-        "strictly serializable",
-        history.len() as u64,
-        failure,
-    ))
+    Some(CheckReport::new("strictly serializable", history.len() as u64, failure))
 }
 
 /// Removes the figures of a run that violated its guarantee, because the speed of wrong results is
@@ -92,18 +83,10 @@ mod tests {
         });
         withhold_figures(run);
         let run = serde_json::to_value(run).expect("it has a form");
-        for name in [
-            "throughput_ops",
-            "latency_us",
-            "per_operation",
-            "rss_bytes_max",
-        ] {
+        for name in ["throughput_ops", "latency_us", "per_operation", "rss_bytes_max"] {
             assert!(run[name].is_null(), "{name}: {run}");
         }
         let fault = &run["faults"][0];
-        assert!(
-            fault["outage_ms"].is_null() && fault["recovery"].is_null(),
-            "{fault}"
-        );
+        assert!(fault["outage_ms"].is_null() && fault["recovery"].is_null(), "{fault}");
     }
 }

@@ -78,12 +78,7 @@ pub(crate) struct ClusterFlags {
 
     /// The region of each node, such as `virginia,virginia,tokyo`. Node 1 leads or coordinates
     /// [default: the regions in the order of the file]
-    #[arg(
-        id = "nodes_at",
-        long = "nodes-at",
-        value_name = "LIST",
-        requires = "regions"
-    )]
+    #[arg(id = "nodes_at", long = "nodes-at", value_name = "LIST", requires = "regions")]
     pub(crate) node_regions: Option<String>,
 
     /// How long a client waits for a response. After that the outcome is unknown and counts as a
@@ -227,12 +222,7 @@ pub(crate) struct ClusterFlags {
     pub(crate) hosts: Option<PathBuf>,
 
     /// The ssh command for `--hosts`, including any options
-    #[arg(
-        long,
-        value_name = "COMMAND",
-        default_value = "ssh",
-        requires = "hosts"
-    )]
+    #[arg(long, value_name = "COMMAND", default_value = "ssh", requires = "hosts")]
     pub(crate) ssh: String,
 
     /// Directory for the report; by default `target/cluster/<UTC time>`. CARGO_TARGET_DIR, if set,

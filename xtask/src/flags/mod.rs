@@ -14,12 +14,7 @@ use std::path::PathBuf;
 
 /// Agreement protocols: run, measure and inspect them, and inject faults.
 #[derive(Parser, Debug)]
-#[command(
-    name = "xtask",
-    bin_name = "cargo xtask",
-    version,
-    disable_help_subcommand = true
-)]
+#[command(name = "xtask", bin_name = "cargo xtask", version, disable_help_subcommand = true)]
 pub(crate) struct Arguments {
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -107,12 +102,7 @@ pub(crate) struct ReportFlags {
 
     /// Merge the runs of all given reports into a new report in this directory, for example after
     /// one `cluster` command per `--payload`. Reports of `--search` cannot be merged
-    #[arg(
-        id = "into",
-        long = "into",
-        value_name = "DIR",
-        conflicts_with = "table"
-    )]
+    #[arg(id = "into", long = "into", value_name = "DIR", conflicts_with = "table")]
     pub(crate) merged_directory: Option<PathBuf>,
 
     /// Also merge reports from different machines, commits or settings such as `--commit-delay`.
@@ -237,22 +227,10 @@ mod tests {
             ("backup a", "--config"),
             ("backup a --verify --cluster b --at db4:1", "--cluster"),
             ("transactions --at db1:1", "--cluster"),
-            (
-                "transactions --cluster a --at db1:1 --settle 1:1:7=commit",
-                "--node",
-            ),
-            (
-                "transactions --cluster a --at db1:1 --coordinator-lost",
-                "--settle",
-            ),
-            (
-                "transactions --cluster a --at db1:1 --settle 1:1=commit --node 2",
-                "1:1:7=commit",
-            ),
-            (
-                "transactions --cluster a --at db1:1 --settle 1:1:7=yes --node 2",
-                "1:1:7=abort",
-            ),
+            ("transactions --cluster a --at db1:1 --settle 1:1:7=commit", "--node"),
+            ("transactions --cluster a --at db1:1 --coordinator-lost", "--settle"),
+            ("transactions --cluster a --at db1:1 --settle 1:1=commit --node 2", "1:1:7=commit"),
+            ("transactions --cluster a --at db1:1 --settle 1:1:7=yes --node 2", "1:1:7=abort"),
             ("report", "DIR"),
             ("report a --table", "--table"),
             ("report a b --mixed", "--into"),
@@ -272,18 +250,11 @@ mod tests {
     fn numeric_flags_accept_unit_suffixes() {
         let line = "cluster --duration 500ms --warmup 1s --timeout 3s --payload 64KiB --keys 10k \
                     --read-ratio 95% --rate 5k/s --snapshot 1MiB --clients 1k --durability Memory";
-        let Ok(Arguments {
-            command: Command::Cluster(flags),
-        }) = parse(line)
-        else {
+        let Ok(Arguments { command: Command::Cluster(flags) }) = parse(line) else {
             panic!("units are understood")
         };
         assert_eq!(
-            (
-                flags.duration_seconds,
-                flags.warmup_seconds,
-                flags.timeout_ms
-            ),
+            (flags.duration_seconds, flags.warmup_seconds, flags.timeout_ms),
             (0.5, 1.0, Some(3000))
         );
         assert_eq!((flags.payload[0], flags.keys[0]), (65_536, 10_000));
@@ -295,10 +266,7 @@ mod tests {
 
     #[test]
     fn defaults_match_the_documentation() {
-        let Ok(Arguments {
-            command: Command::Cluster(flags),
-        }) = parse("cluster")
-        else {
+        let Ok(Arguments { command: Command::Cluster(flags) }) = parse("cluster") else {
             panic!("a plain run parses")
         };
         assert_eq!(flags.algorithm, "all");
@@ -310,10 +278,7 @@ mod tests {
         assert_eq!(flags.durability, Durability::Fsync);
         assert_eq!(flags.repeat, 1);
         assert!(!flags.check && !flags.json && flags.fault.is_empty());
-        let Ok(Arguments {
-            command: Command::Sim(flags),
-        }) = parse("sim")
-        else {
+        let Ok(Arguments { command: Command::Sim(flags) }) = parse("sim") else {
             panic!("a plain run parses")
         };
         assert_eq!((flags.seeds, flags.operations), (1000, 200));
@@ -333,22 +298,11 @@ mod tests {
             .filter_map(|line| line.split_whitespace().next())
             .collect();
         let server_commands = consensus_node::flags::Arguments::command();
-        let server_commands = server_commands
-            .get_subcommands()
-            .map(clap::Command::get_name);
-        let other_commands = [
-            "sim",
-            "scenario",
-            "playground",
-            "reproduce",
-            "report",
-            "compare",
-            "peers",
-        ];
-        let expected = ["cluster", "study"]
-            .into_iter()
-            .chain(server_commands)
-            .chain(other_commands);
+        let server_commands = server_commands.get_subcommands().map(clap::Command::get_name);
+        let other_commands =
+            ["sim", "scenario", "playground", "reproduce", "report", "compare", "peers"];
+        let expected =
+            ["cluster", "study"].into_iter().chain(server_commands).chain(other_commands);
         assert_eq!(listed_commands, expected.collect::<Vec<_>>());
         assert!(text.contains("found"), "{text}");
     }

@@ -51,11 +51,7 @@ pub(crate) struct SimFlags {
     pub(crate) planted_bug: Option<NodeBug>,
 
     /// Fail if no seed reaches one of the situations that the output lists; needs some hundred seeds
-    #[arg(
-        id = "require_situations",
-        long = "require-situations",
-        requires = "whole_node"
-    )]
+    #[arg(id = "require_situations", long = "require-situations", requires = "whole_node")]
     pub(crate) requires_full_coverage: bool,
 
     /// Number of seeds to run, starting at `--first-seed`

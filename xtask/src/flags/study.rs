@@ -15,12 +15,7 @@ use std::path::PathBuf;
 #[derive(Args, Clone, Debug)]
 pub(crate) struct StudyFlags {
     /// The studies to run; by default all
-    #[arg(
-        value_name = "NAME",
-        value_enum,
-        ignore_case = true,
-        value_delimiter = ','
-    )]
+    #[arg(value_name = "NAME", value_enum, ignore_case = true, value_delimiter = ',')]
     pub(crate) names: Vec<Study>,
 
     /// Algorithms to compare, in this order, or `all`. A name selects the variants that each study
@@ -33,12 +28,7 @@ pub(crate) struct StudyFlags {
     pub(crate) hosts: Option<PathBuf>,
 
     /// The ssh command for `--hosts`, including any options
-    #[arg(
-        long,
-        value_name = "COMMAND",
-        default_value = "ssh",
-        requires = "hosts"
-    )]
+    #[arg(long, value_name = "COMMAND", default_value = "ssh", requires = "hosts")]
     pub(crate) ssh: String,
 
     /// Round-trip times for the study `regions`, as for `cluster --regions` [default: `aws5`, or the

@@ -86,11 +86,7 @@ impl ArmedFaults {
                 self.is_full = true;
                 self.writes_until_full = None;
                 // Like a real disk: writes some of the bytes, and fails for the rest.
-                if length > 1 {
-                    WriteOutcome::Partial(length / 2)
-                } else {
-                    WriteOutcome::NoSpace
-                }
+                if length > 1 { WriteOutcome::Partial(length / 2) } else { WriteOutcome::NoSpace }
             }
             Some(remaining_count) => {
                 *remaining_count -= 1;
@@ -211,11 +207,7 @@ mod tests {
         assert_eq!(state.next_write_outcome(10), WriteOutcome::Complete);
         assert_eq!(state.next_write_outcome(10), WriteOutcome::Partial(5));
         assert_eq!(state.next_write_outcome(5), WriteOutcome::NoSpace);
-        assert_eq!(
-            state.apply_command("well"),
-            Ok(false),
-            "the fault was injected"
-        );
+        assert_eq!(state.apply_command("well"), Ok(false), "the fault was injected");
         assert_eq!(state.next_write_outcome(5), WriteOutcome::Complete);
     }
 
@@ -236,37 +228,21 @@ mod tests {
         for command in ["enospc 5", "slow 20ms", "well slow", "well enospc"] {
             state.apply_command(command).expect("a command");
         }
-        assert_eq!(
-            (state.sync_delay, state.writes_until_full),
-            (Duration::ZERO, None)
-        );
-        assert_eq!(
-            state.apply_command("well eio"),
-            Ok(true),
-            "not injected yet"
-        );
+        assert_eq!((state.sync_delay, state.writes_until_full), (Duration::ZERO, None));
+        assert_eq!(state.apply_command("well eio"), Ok(true), "not injected yet");
     }
 
     #[test]
     fn torn_write_stores_half_and_lost_write_stores_nothing() {
-        assert_eq!(
-            armed_with("torn").next_write_outcome(10),
-            WriteOutcome::CrashAfter(5)
-        );
-        assert_eq!(
-            armed_with("lost").next_write_outcome(10),
-            WriteOutcome::CrashAfter(0)
-        );
+        assert_eq!(armed_with("torn").next_write_outcome(10), WriteOutcome::CrashAfter(5));
+        assert_eq!(armed_with("lost").next_write_outcome(10), WriteOutcome::CrashAfter(0));
     }
 
     #[test]
     fn invalid_command_is_named_and_changes_nothing() {
         let mut state = armed_with("slow 20ms");
         for invalid_command in ["eio", "eio 0", "eio x", "slow 20", "burn", ""] {
-            assert!(
-                state.apply_command(invalid_command).is_err(),
-                "{invalid_command}"
-            );
+            assert!(state.apply_command(invalid_command).is_err(), "{invalid_command}");
         }
         assert_eq!(state.sync_delay, Duration::from_millis(20));
     }

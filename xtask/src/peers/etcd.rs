@@ -4,14 +4,8 @@ use super::servers::{Addresses, Role, System, send_request};
 use anyhow::anyhow;
 use std::{io, net::SocketAddr, path::Path, process::Command};
 
-pub(super) static ETCD: System = System {
-    name: "etcd",
-    version,
-    command,
-    role,
-    warmup_s: 0,
-    value_bytes_max: 1 << 20,
-};
+pub(super) static ETCD: System =
+    System { name: "etcd", version, command, role, warmup_s: 0, value_bytes_max: 1 << 20 };
 
 fn command(index: usize, members: &[Addresses], data_dir: &Path) -> io::Result<Command> {
     let initial_cluster: Vec<_> = (0..)
@@ -50,9 +44,7 @@ fn role(address: SocketAddr) -> Option<Role> {
 fn version() -> anyhow::Result<String> {
     let output = Command::new("etcd").arg("--version").output()?;
     let text = String::from_utf8_lossy(&output.stdout);
-    let version = text
-        .lines()
-        .find_map(|line| line.strip_prefix("etcd Version: "));
+    let version = text.lines().find_map(|line| line.strip_prefix("etcd Version: "));
     version
         .map(|version| format!("etcd {version}"))
         .ok_or_else(|| anyhow!("`etcd --version` names no version"))

@@ -24,30 +24,14 @@ pub(super) const LOADS: [Load; 8] = [
     Load::closed_loop(16),
     Load::closed_loop(128),
     Load::closed_loop(512),
-    Load {
-        rate: 1_000,
-        ..Load::closed_loop(64)
-    },
-    Load {
-        value_bytes: 4 << 10,
-        ..Load::closed_loop(64)
-    },
-    Load {
-        value_bytes: 64 << 10,
-        ..Load::closed_loop(64)
-    },
-    Load {
-        value_bytes: 1 << 20,
-        ..Load::closed_loop(8)
-    },
+    Load { rate: 1_000, ..Load::closed_loop(64) },
+    Load { value_bytes: 4 << 10, ..Load::closed_loop(64) },
+    Load { value_bytes: 64 << 10, ..Load::closed_loop(64) },
+    Load { value_bytes: 1 << 20, ..Load::closed_loop(8) },
 ];
 /// The titles of the runs of [`run_our_nodes`].
-const OUR_RUN_TITLES: [&str; 4] = [
-    "multipaxos, TLS",
-    "raft, TLS",
-    "raft, TLS, --apply-apart",
-    "floor: one node",
-];
+const OUR_RUN_TITLES: [&str; 4] =
+    ["multipaxos, TLS", "raft, TLS", "raft, TLS, --apply-apart", "floor: one node"];
 /// The load that warms a JVM up.
 const WARMUP_LOAD: Load = Load::closed_loop(128);
 /// Repetitions per system and workload. The median is reported.
@@ -75,11 +59,7 @@ pub(super) struct Load {
 impl Load {
     /// A closed loop: each client sends its next operation when the previous one completes.
     const fn closed_loop(client_count: u32) -> Self {
-        Self {
-            client_count,
-            rate: 0,
-            value_bytes: 256,
-        }
+        Self { client_count, rate: 0, value_bytes: 256 }
     }
 
     pub(super) fn title(self) -> String {
@@ -147,19 +127,14 @@ async fn measure(
 ) -> anyhow::Result<()> {
     for load in LOADS {
         let mut peers = Vec::new();
-        for system in systems
-            .iter()
-            .filter(|system| load.value_bytes <= system.value_bytes_max)
-        {
+        for system in systems.iter().filter(|system| load.value_bytes <= system.value_bytes_max) {
             peers.push(PeerSystem::new(system, load_generator).await?);
         }
         if peers.is_empty() {
             continue;
         }
-        let (mut figures_by_system, mut bandwidths) = (
-            vec![Vec::new(); peers.len() + OUR_RUN_TITLES.len()],
-            Vec::new(),
-        );
+        let (mut figures_by_system, mut bandwidths) =
+            (vec![Vec::new(); peers.len() + OUR_RUN_TITLES.len()], Vec::new());
         for repetition in 0..REPETITIONS {
             crate::output::eshowln!(
                 "real nodes, {}, turn {} of {REPETITIONS}",
@@ -182,9 +157,8 @@ async fn measure(
         }
         let titles = peers.iter().map(|peer| peer.title.clone());
         let titles = titles.chain(OUR_RUN_TITLES.map(str::to_owned));
-        let mut results: Vec<SystemResult> = titles
-            .zip(figures_by_system.into_iter().map(median_of_repetitions))
-            .collect();
+        let mut results: Vec<SystemResult> =
+            titles.zip(figures_by_system.into_iter().map(median_of_repetitions)).collect();
         rows.push(Row {
             load,
             our_results: results.split_off(peers.len()),
@@ -220,11 +194,7 @@ impl PeerSystem {
             let servers = warm_servers.insert(Servers::start(system, &cluster::clusters_dir())?);
             generate_load(load_generator, servers, WARMUP_LOAD, system.warmup_s).await?;
         }
-        Ok(Self {
-            system,
-            title,
-            warm_servers,
-        })
+        Ok(Self { system, title, warm_servers })
     }
 
     /// Runs one repetition.

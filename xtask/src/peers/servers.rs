@@ -98,10 +98,8 @@ impl Servers {
         loop {
             let client_addresses = self.addresses.iter().map(|addresses| addresses.client);
             let roles: Option<Vec<_>> = client_addresses.map(self.system.role).collect();
-            if let Some(leader_index) = roles
-                .iter()
-                .flatten()
-                .position(|role| *role == Role::Leader)
+            if let Some(leader_index) =
+                roles.iter().flatten().position(|role| *role == Role::Leader)
             {
                 return Ok(self.addresses[leader_index].client);
             }
@@ -114,10 +112,7 @@ impl Servers {
                 }
             }
             if Instant::now() >= deadline {
-                bail!(
-                    "{name} did not serve within {} s",
-                    STARTUP_TIMEOUT.as_secs()
-                );
+                bail!("{name} did not serve within {} s", STARTUP_TIMEOUT.as_secs());
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -146,11 +141,7 @@ fn free_addresses() -> io::Result<Vec<Addresses>> {
         address
     };
     let member_addresses = |_| {
-        Ok(Addresses {
-            client: next_address()?,
-            peer: next_address()?,
-            election: next_address()?,
-        })
+        Ok(Addresses { client: next_address()?, peer: next_address()?, election: next_address()? })
     };
     (0..MEMBER_COUNT).map(member_addresses).collect()
 }

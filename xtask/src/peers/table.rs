@@ -50,10 +50,7 @@ impl Figures {
         let cell = |figure_of: fn(&Self) -> f64, pick_better: fn(f64, f64) -> f64| {
             let best_peer_figure = peer_figures.iter().map(figure_of).reduce(pick_better);
             let ratio = best_peer_figure.map(|best_peer_figure| {
-                format!(
-                    " ({}×)",
-                    format_number(figure_of(self) / best_peer_figure, 2)
-                )
+                format!(" ({}×)", format_number(figure_of(self) / best_peer_figure, 2))
             });
             format_number(figure_of(self), 0) + &ratio.unwrap_or_default()
         };
@@ -97,28 +94,17 @@ pub(super) fn render_table(rows: &[Row], profile: &str) -> String {
     table.load_style(presets::UTF8_BORDERS_ONLY);
     table.set_content_arrangement(ContentArrangement::Dynamic);
     table.set_width(TERMINAL_WIDTH);
-    table.set_header([
-        "3 real nodes",
-        "operations/s",
-        "p50, µs",
-        "p99, µs",
-        "CPU, µs",
-        "RSS, MiB",
-    ]);
+    table.set_header(["3 real nodes", "operations/s", "p50, µs", "p99, µs", "CPU, µs", "RSS, MiB"]);
     let mut notes = String::new();
     for row in rows {
         let title = row.load.title();
         table.add_row([&title]);
         // An invalid peer may have been the best one, so then there are no ratios.
-        let peer_figures: Result<Vec<_>, _> = row
-            .peer_results
-            .iter()
-            .map(|(_, cell)| cell.clone())
-            .collect();
-        for (results, peer_figures) in [
-            (&row.peer_results, Vec::new()),
-            (&row.our_results, peer_figures.unwrap_or_default()),
-        ] {
+        let peer_figures: Result<Vec<_>, _> =
+            row.peer_results.iter().map(|(_, cell)| cell.clone()).collect();
+        for (results, peer_figures) in
+            [(&row.peer_results, Vec::new()), (&row.our_results, peer_figures.unwrap_or_default())]
+        {
             for (name, cell) in results {
                 let mut cells = vec![format!("  {name}")];
                 match cell {
@@ -189,12 +175,8 @@ mod tests {
     use std::path::Path;
 
     fn row(load_index: usize, cells: Vec<Cell>) -> Row {
-        let names = [
-            "etcd 3.4.23, no TLS",
-            "multipaxos",
-            "raft, TLS, --apply-apart",
-            "floor: one node",
-        ];
+        let names =
+            ["etcd 3.4.23, no TLS", "multipaxos", "raft, TLS, --apply-apart", "floor: one node"];
         let mut results: Vec<_> = names.map(str::to_owned).into_iter().zip(cells).collect();
         Row {
             load: LOADS[load_index],
@@ -228,11 +210,7 @@ mod tests {
         let fits = |line: &str| line.chars().count() <= TERMINAL_WIDTH.into();
         assert!(text.lines().all(fits), "{text}");
         assert_eq!(text.matches("999999 (1.00×)").count(), 9, "{text}");
-        assert!(
-            text.lines()
-                .any(|line| line.contains("disk") && line.contains(" 69 ")),
-            "{text}"
-        );
+        assert!(text.lines().any(|line| line.contains("disk") && line.contains(" 69 ")), "{text}");
     }
 
     /// A line of output from the etcd load generator.
@@ -253,10 +231,7 @@ mod tests {
     fn the_report_ranks_etcd_beside_our_nodes_and_omits_its_unreported_costs() {
         let etcd_run: Run = serde_json::from_str(ETCD_RUN_JSON).expect("it is a run");
         let measured_figures = figures_of(&etcd_run).expect("it is valid");
-        assert_eq!(
-            (measured_figures.ops_per_second, measured_figures.cpu_us),
-            (4500.5, 310.5)
-        );
+        assert_eq!((measured_figures.ops_per_second, measured_figures.cpu_us), (4500.5, 310.5));
         let mut raft_run = etcd_run.clone();
         (raft_run.algorithm, raft_run.throughput_ops) = ("raft".to_owned(), 9_000.0);
         raft_run.per_operation.messages = 4.25;
@@ -295,13 +270,7 @@ mod tests {
         let peer_figures = [figures_with(300.0, 200.0), figures_with(100.0, 100.0)];
         assert_eq!(
             our_figures.cells(&peer_figures),
-            [
-                "900 (3.00×)",
-                "50 (0.50×)",
-                "150 (0.50×)",
-                "100 (0.50×)",
-                "80 (1.00×)"
-            ]
+            ["900 (3.00×)", "50 (0.50×)", "150 (0.50×)", "100 (0.50×)", "80 (1.00×)"]
         );
     }
 
@@ -317,10 +286,7 @@ mod tests {
             unknown_figures,
             Figures::median(&[measured_figures, unknown_figures, measured_figures]),
         ] {
-            assert_eq!(
-                figures.cells(&[measured_figures])[3..],
-                ["– (–×)", "– (–×)"]
-            );
+            assert_eq!(figures.cells(&[measured_figures])[3..], ["– (–×)", "– (–×)"]);
         }
     }
 
@@ -337,19 +303,9 @@ mod tests {
             median_of_repetitions([&valid_run, &valid_run, last_run].map(figures_of).to_vec())
         };
         let rows = [1, 4].map(|load_index| {
-            let multipaxos_cell = median_with(if load_index == 4 {
-                &starved_run
-            } else {
-                &valid_run
-            });
-            row(
-                load_index,
-                vec![
-                    median_with(&valid_run),
-                    multipaxos_cell,
-                    median_with(&valid_run),
-                ],
-            )
+            let multipaxos_cell =
+                median_with(if load_index == 4 { &starved_run } else { &valid_run });
+            row(load_index, vec![median_with(&valid_run), multipaxos_cell, median_with(&valid_run)])
         });
         let text = render_table(&rows, MEASURE_PROFILE);
         assert_eq!(text.matches(" 5003 ").count(), 5, "{text}");
@@ -359,11 +315,7 @@ mod tests {
         // An invalid peer cell yields no ratios.
         let rows = [row(
             0,
-            vec![
-                median_with(&starved_run),
-                median_with(&valid_run),
-                median_with(&valid_run),
-            ],
+            vec![median_with(&starved_run), median_with(&valid_run), median_with(&valid_run)],
         )];
         let text = render_table(&rows, MEASURE_PROFILE);
         assert!(text.contains(" 10000 ") && !text.contains('×'), "{text}");
@@ -373,19 +325,10 @@ mod tests {
     #[test]
     fn table_names_the_build_profile_and_recommends_measure() {
         let release_table = render_table(&[], "release");
-        assert!(
-            release_table.contains("profile `release`"),
-            "{release_table}"
-        );
-        assert!(
-            release_table.contains("--profile measure"),
-            "{release_table}"
-        );
+        assert!(release_table.contains("profile `release`"), "{release_table}");
+        assert!(release_table.contains("--profile measure"), "{release_table}");
         let measure_table = render_table(&[], "measure");
-        assert!(
-            measure_table.contains("profile `measure`"),
-            "{measure_table}"
-        );
+        assert!(measure_table.contains("profile `measure`"), "{measure_table}");
         assert!(!measure_table.contains("--profile"), "{measure_table}");
     }
 }

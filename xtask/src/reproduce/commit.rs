@@ -28,10 +28,7 @@ where
     A: Algorithm<Request = Request, Event = Event>,
 {
     let first_participant = if has_separate_coordinator { 2 } else { 1 };
-    let votes: Vec<_> = (first_participant..)
-        .map(NodeId)
-        .zip(votes.iter().cloned())
-        .collect();
+    let votes: Vec<_> = (first_participant..).map(NodeId).zip(votes.iter().cloned()).collect();
     let laboratory = Laboratory {
         nodes: votes.len() + usize::from(has_separate_coordinator),
         options,
@@ -92,30 +89,19 @@ pub(super) fn measure_presumption(presumption_name: &str, args: &[&str]) -> RowM
     };
     let last_vote = match args {
         ["commit"] => yes_vote(),
-        ["abort"] => Vote::No {
-            reason: Bytes::new(),
-        },
+        ["abort"] => Vote::No { reason: Bytes::new() },
         ["read"] => Vote::ReadOnly,
         _ => return None,
     };
-    let first_vote = if args == ["read"] {
-        last_vote.clone()
-    } else {
-        yes_vote()
-    };
-    let options = twophase::Options {
-        presumption,
-        ..twophase::Options::default()
-    };
+    let first_vote = if args == ["read"] { last_vote.clone() } else { yes_vote() };
+    let options = twophase::Options { presumption, ..twophase::Options::default() };
     let cost =
         transaction_cost::<TwoPhase>(options, true, &[first_vote.clone(), first_vote, last_vote]);
     Some(cost.map(|cost| {
         let (coordinator, participant) = (cost.counts[0], cost.counts[1]);
         // A participant that votes no gets the request, but not the outcome.
         let messages_per_participant = (coordinator.messages as f64 / 3.0).ceil();
-        let Counts {
-            records, forced, ..
-        } = coordinator;
+        let Counts { records, forced, .. } = coordinator;
         [
             records as f64,
             forced as f64,

@@ -33,10 +33,7 @@ pub(super) fn for_each_cluster_size(
 fn run_single_decree(node_count: u16, is_thrifty: bool) -> Result<Decision, String> {
     let laboratory = Laboratory {
         nodes: node_count.into(),
-        options: paxos::Options {
-            thrifty: is_thrifty,
-            ..paxos::Options::default()
-        },
+        options: paxos::Options { thrifty: is_thrifty, ..paxos::Options::default() },
         ..Laboratory::default()
     };
     let is_chosen = |event: &Event| matches!(event, Event::Chosen { .. });
@@ -91,10 +88,8 @@ pub(super) fn measure_multipaxos(args: &[&str]) -> RowMeasurement {
 }
 
 pub(super) fn measure_raft(args: &[&str]) -> RowMeasurement {
-    let options = raft::Options {
-        parallel_write: args != ["writes", "first"],
-        ..raft::Options::default()
-    };
+    let options =
+        raft::Options { parallel_write: args != ["writes", "first"], ..raft::Options::default() };
     let streamed_messages_per_command = |node_count| {
         let counts = VirtualTime::<Raft, LogLoad>::stream(node_count, &options, STREAM_COMMANDS)?;
         Ok(messages_per_command(counts.messages))
@@ -132,10 +127,8 @@ fn measure_election(pre_vote: bool, metric: &str) -> RowMeasurement {
 pub(super) fn measure_site_latencies(args: &[&str]) -> RowMeasurement {
     let latency_with_leader: fn(usize) -> Result<Duration, String> = match args {
         ["multipaxos"] => |leader| {
-            let options = multipaxos::Options {
-                elections: false,
-                ..multipaxos::Options::default()
-            };
+            let options =
+                multipaxos::Options { elections: false, ..multipaxos::Options::default() };
             commit_latency::<MultiPaxos>(leader, &options)
         },
         ["raft"] => |leader| {
@@ -150,9 +143,5 @@ pub(super) fn measure_site_latencies(args: &[&str]) -> RowMeasurement {
         _ => return None,
     };
     let sites = 0..SITES.len();
-    Some(
-        sites
-            .map(|leader| Ok(latency_with_leader(leader)?.as_secs_f64() * 1e3))
-            .collect(),
-    )
+    Some(sites.map(|leader| Ok(latency_with_leader(leader)?.as_secs_f64() * 1e3)).collect())
 }

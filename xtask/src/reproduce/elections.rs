@@ -41,11 +41,11 @@ pub(super) fn measure_outages(args: &[&str]) -> RowMeasurement {
     let timeout = Duration::from_millis(timeout_min_ms)..=Duration::from_millis(timeout_max_ms);
     let outages = sorted_outages_ms(&Election::published(timeout), OUTAGE_SAMPLES);
     let quantiles = [0.1, 0.5, 0.9, 0.99, 1.0];
-    Some(outages.map(|sorted_values| {
-        quantiles
-            .map(|fraction| quantile(&sorted_values, fraction))
-            .to_vec()
-    }))
+    Some(
+        outages.map(|sorted_values| {
+            quantiles.map(|fraction| quantile(&sorted_values, fraction)).to_vec()
+        }),
+    )
 }
 
 /// `SERVERS ALIVE SHARE`: the predicted and the measured probability of a split vote.
@@ -53,20 +53,14 @@ pub(super) fn measure_split_votes(args: &[&str]) -> RowMeasurement {
     let [server_count, alive_count, delay_fraction] = args else {
         return None;
     };
-    let (server_count, alive_count, delay_fraction) = (
-        parse(server_count)?,
-        parse(alive_count)?,
-        parse(delay_fraction)?,
-    );
+    let (server_count, alive_count, delay_fraction) =
+        (parse(server_count)?, parse(alive_count)?, parse(delay_fraction)?);
     let split_count = (0..SPLIT_VOTE_SAMPLES)
         .map(|seed| splits(server_count, alive_count, delay_fraction, seed).map(u32::from))
         .sum::<Result<u32, String>>();
     Some(split_count.map(|split_count| {
         let simulated_probability = f64::from(split_count) / SPLIT_VOTE_SAMPLES as f64;
-        vec![
-            split_probability(server_count, alive_count, delay_fraction),
-            simulated_probability,
-        ]
+        vec![split_probability(server_count, alive_count, delay_fraction), simulated_probability]
     }))
 }
 
@@ -84,10 +78,8 @@ pub(super) fn measure_wide_area(args: &[&str]) -> RowMeasurement {
         sync: Duration::ZERO,
         cutoff: Duration::from_secs(60),
     };
-    Some(
-        sorted_outages_ms(&election, WIDE_AREA_SAMPLES).map(|sorted_values| {
-            let mean = sorted_values.iter().sum::<f64>() / sorted_values.len() as f64;
-            vec![mean, quantile(&sorted_values, 0.999)]
-        }),
-    )
+    Some(sorted_outages_ms(&election, WIDE_AREA_SAMPLES).map(|sorted_values| {
+        let mean = sorted_values.iter().sum::<f64>() / sorted_values.len() as f64;
+        vec![mean, quantile(&sorted_values, 0.999)]
+    }))
 }

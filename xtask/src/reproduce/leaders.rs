@@ -32,11 +32,8 @@ pub(super) fn measure_leader_change(args: &[&str]) -> RowMeasurement {
     };
     let row_figures = SUFFIX_LENGTHS.map(|suffix_length| {
         let succession = change_leader(suffix_length, *candidate_log == "has")?;
-        let phase_cost = if metric.starts_with("all-") {
-            succession.repaired
-        } else {
-            succession.elected
-        };
+        let phase_cost =
+            if metric.starts_with("all-") { succession.repaired } else { succession.elected };
         Ok(phase_cost.map_or(f64::INFINITY, |cost| figure_of(cost) as f64))
     });
     Some(row_figures.into_iter().collect())
@@ -75,13 +72,7 @@ pub(super) fn measure_partial_connectivity(args: &[&str]) -> RowMeasurement {
 }
 
 fn figures(verdict: Verdict, timeout: Duration) -> Vec<f64> {
-    let seconds_to_progress = verdict
-        .progress
-        .map_or(f64::INFINITY, |time| time.as_secs_f64());
+    let seconds_to_progress = verdict.progress.map_or(f64::INFINITY, |time| time.as_secs_f64());
     let timeouts_to_progress = seconds_to_progress / timeout.as_secs_f64();
-    vec![
-        timeouts_to_progress,
-        seconds_to_progress * 1e3,
-        verdict.epochs as f64,
-    ]
+    vec![timeouts_to_progress, seconds_to_progress * 1e3, verdict.epochs as f64]
 }

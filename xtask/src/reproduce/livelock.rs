@@ -14,9 +14,7 @@ pub(super) fn measure_duels(args: &[&str]) -> RowMeasurement {
     let [policy, metric @ ("undecided" | "attempts")] = args else {
         return None;
     };
-    let policy = *POLICIES
-        .iter()
-        .find(|candidate| candidate.name == *policy)?;
+    let policy = *POLICIES.iter().find(|candidate| candidate.name == *policy)?;
     let figure_for = |proposer_count| {
         let (mut undecided_count, mut attempt_count) = (0, 0);
         for seed in 0..DUELS_PER_FIGURE {
@@ -40,11 +38,8 @@ pub(super) fn measure_staged_duel(args: &[&str]) -> RowMeasurement {
         ["three"] => vec![Duration::ZERO, delay * 4 / 3, delay * 8 / 3],
         _ => return None,
     };
-    Some(
-        staged(5, &start_times, delay * 2_000).map(|(decided_at, _)| {
-            let delays_to_decision =
-                decided_at.map(|time| time.as_secs_f64() / delay.as_secs_f64());
-            vec![delays_to_decision.unwrap_or(f64::INFINITY)]
-        }),
-    )
+    Some(staged(5, &start_times, delay * 2_000).map(|(decided_at, _)| {
+        let delays_to_decision = decided_at.map(|time| time.as_secs_f64() / delay.as_secs_f64());
+        vec![delays_to_decision.unwrap_or(f64::INFINITY)]
+    }))
 }

@@ -73,10 +73,7 @@ client has written the same keys.
 pub(crate) fn command(flags: &ReproduceFlags) -> anyhow::Result<u8> {
     let titles = titles()?;
     let filter = flags.title_filter.to_lowercase();
-    if !titles
-        .iter()
-        .any(|title| title.to_lowercase().contains(&filter))
-    {
+    if !titles.iter().any(|title| title.to_lowercase().contains(&filter)) {
         return Err(refusal(format!(
             "invalid --only '{}': no table has that in its title; there are: {}",
             flags.title_filter,
@@ -112,21 +109,16 @@ type MeasurementResult = Result<Vec<f64>, String>;
 /// Measures all rows, one per core at a time. Each has its own seed, so the order does not matter.
 fn measure_rows(tables: &[Table]) -> SortedMap<&str, MeasurementResult> {
     let rows = tables.iter().flat_map(|table| &table.rows);
-    let mut pending_measurements: Vec<_> = rows
-        .filter_map(|row| row.measurement_name.as_deref())
-        .collect();
+    let mut pending_measurements: Vec<_> =
+        rows.filter_map(|row| row.measurement_name.as_deref()).collect();
     pending_measurements.sort_unstable();
     pending_measurements.dedup();
-    let (pending_measurements, results) = (
-        Mutex::new(pending_measurements),
-        Mutex::new(SortedMap::new()),
-    );
+    let (pending_measurements, results) =
+        (Mutex::new(pending_measurements), Mutex::new(SortedMap::new()));
     let measure_pending = || {
         loop {
-            let next_measurement = pending_measurements
-                .lock()
-                .expect("no worker panics with the lock")
-                .pop();
+            let next_measurement =
+                pending_measurements.lock().expect("no worker panics with the lock").pop();
             let Some(measurement) = next_measurement else {
                 return;
             };
@@ -140,9 +132,7 @@ fn measure_rows(tables: &[Table]) -> SortedMap<&str, MeasurementResult> {
             scope.spawn(measure_pending);
         }
     });
-    results
-        .into_inner()
-        .expect("no worker panics with the lock")
+    results.into_inner().expect("no worker panics with the lock")
 }
 
 /// Renders the tables whose titles contain `filter`. Also returns the names of the failing rows.
@@ -183,10 +173,7 @@ fn render_page(filter: &str) -> anyhow::Result<(String, Vec<String>)> {
     if COORDINATOR_CRASH_TITLE.to_lowercase().contains(&filter) {
         let rows = coordinator_killed::rows().map_err(anyhow::Error::msg)?;
         let table = coordinator_killed::render(&rows);
-        write!(
-            page,
-            "\n## {COORDINATOR_CRASH_TITLE}\n\n{COORDINATOR_CRASH_NOTE}\n{table}\n"
-        )?;
+        write!(page, "\n## {COORDINATOR_CRASH_TITLE}\n\n{COORDINATOR_CRASH_NOTE}\n{table}\n")?;
     }
     if SHARDS_TITLE.to_lowercase().contains(&filter) {
         let table = shards::render(&shards::rows().map_err(anyhow::Error::msg)?);
@@ -202,15 +189,9 @@ mod tests {
     #[test]
     fn unknown_title_is_rejected_and_reproduces_nothing() {
         let filter = "no such table".to_owned();
-        let error = command(&ReproduceFlags {
-            title_filter: filter,
-        })
-        .expect_err("there is none");
+        let error = command(&ReproduceFlags { title_filter: filter }).expect_err("there is none");
         assert!(error.is::<crate::exit_status::Refusal>());
-        assert!(
-            error.to_string().contains(COORDINATOR_CRASH_TITLE),
-            "{error}"
-        );
+        assert!(error.to_string().contains(COORDINATOR_CRASH_TITLE), "{error}");
     }
 
     #[test]

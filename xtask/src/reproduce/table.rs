@@ -101,25 +101,18 @@ impl Table {
     /// One cell per column: our figure, then the published one in parentheses if it differs. Ours is
     /// in italics if none is published. `our_figures` is empty for a row that is not measured.
     pub(super) fn cells(&self, row: &Row, our_figures: &[f64]) -> Vec<String> {
-        let cells = row
-            .published_figures
-            .iter()
-            .enumerate()
-            .map(|(column, figure)| {
-                let published_text = match figure {
-                    Figure::Number(number) => self.format_number(*number),
-                    Figure::Word(word) => word.clone(),
-                };
-                match our_figures
-                    .get(column)
-                    .map(|value| self.format_number(*value))
-                {
-                    None => format!("– ({published_text})"),
-                    Some(our_text) if our_text == published_text => our_text,
-                    Some(our_text) if published_text == "–" => format!("*{our_text}*"),
-                    Some(our_text) => format!("{our_text} ({published_text})"),
-                }
-            });
+        let cells = row.published_figures.iter().enumerate().map(|(column, figure)| {
+            let published_text = match figure {
+                Figure::Number(number) => self.format_number(*number),
+                Figure::Word(word) => word.clone(),
+            };
+            match our_figures.get(column).map(|value| self.format_number(*value)) {
+                None => format!("– ({published_text})"),
+                Some(our_text) if our_text == published_text => our_text,
+                Some(our_text) if published_text == "–" => format!("*{our_text}*"),
+                Some(our_text) => format!("{our_text} ({published_text})"),
+            }
+        });
         cells.collect()
     }
 
@@ -146,9 +139,8 @@ impl Table {
                 Figure::Number(number) => Some(*number),
                 Figure::Word(_) => None,
             };
-            let previous_figure = column
-                .checked_sub(1)
-                .map(|previous_column| our_figures[previous_column]);
+            let previous_figure =
+                column.checked_sub(1).map(|previous_column| our_figures[previous_column]);
             match self.satisfies_rule(rule, *value, published_figure, previous_figure)? {
                 None => {}
                 Some(false) => return Ok(RowVerdict::Fails),
@@ -218,9 +210,7 @@ mod tests {
             columns.join(", ")
         );
         let table = Table::parse(&text).expect("it is one");
-        table
-            .check_row(&table.rows[0], our_figures)
-            .expect("the rule is one")
+        table.check_row(&table.rows[0], our_figures).expect("the rule is one")
     }
 
     #[test]
@@ -255,17 +245,8 @@ mod tests {
 
     #[test]
     fn one_column_that_fails_fails_the_row() {
-        assert_eq!(
-            verdict_of("['-', 'rises']", "['–', '–']", &[2.0, 1.0]),
-            RowVerdict::Fails
-        );
-        assert_eq!(
-            verdict_of("['=', '-']", "[2, 3]", &[2.0, 1.0]),
-            RowVerdict::Agrees
-        );
-        assert_eq!(
-            verdict_of("['-', '=']", "[2, 3]", &[2.0, 1.0]),
-            RowVerdict::Fails
-        );
+        assert_eq!(verdict_of("['-', 'rises']", "['–', '–']", &[2.0, 1.0]), RowVerdict::Fails);
+        assert_eq!(verdict_of("['=', '-']", "[2, 3]", &[2.0, 1.0]), RowVerdict::Agrees);
+        assert_eq!(verdict_of("['-', '=']", "[2, 3]", &[2.0, 1.0]), RowVerdict::Fails);
     }
 }

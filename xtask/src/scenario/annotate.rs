@@ -4,9 +4,7 @@
 /// step, and a trailing comment after its step.
 pub(super) fn annotate(script: &str, algorithm: &str, transcript: &str) -> String {
     let script = script.lines().skip_while(|line| line.starts_with('#'));
-    let script: Vec<_> = script
-        .map(|line| split_step_and_comment(line, algorithm))
-        .collect();
+    let script: Vec<_> = script.map(|line| split_step_and_comment(line, algorithm)).collect();
     let mut remaining_steps = &script[..];
     let mut annotated_transcript = String::new();
     for event_line in transcript.lines() {
@@ -18,16 +16,12 @@ pub(super) fn annotate(script: &str, algorithm: &str, transcript: &str) -> Strin
         let is_match =
             |(script_step, _): &(&str, _)| step.is_some() && first_word(script_step) == step;
         if let Some(index) = remaining_steps.iter().position(is_match) {
-            let preceding_comments: Vec<_> = remaining_steps[..index]
-                .iter()
-                .map(|(_, comment)| *comment)
-                .collect();
-            let preceding_comments = preceding_comments
-                .into_iter()
-                .filter(|comment| !comment.is_empty());
-            let preceding_comments: String = preceding_comments
-                .map(|comment| format!("# {comment}\n"))
-                .collect();
+            let preceding_comments: Vec<_> =
+                remaining_steps[..index].iter().map(|(_, comment)| *comment).collect();
+            let preceding_comments =
+                preceding_comments.into_iter().filter(|comment| !comment.is_empty());
+            let preceding_comments: String =
+                preceding_comments.map(|comment| format!("# {comment}\n")).collect();
             if !preceding_comments.is_empty() {
                 annotated_transcript.insert_str(
                     annotated_transcript.len() - event_line.len(),

@@ -56,10 +56,7 @@ fn resolve_line(line: &str, algorithm_names: &[&str]) -> Result<String, String> 
                 }
             }
             if resolved_names.is_empty() {
-                return Err(format!(
-                    "name one of {}, or several",
-                    algorithm_names.join(", ")
-                ));
+                return Err(format!("name one of {}, or several", algorithm_names.join(", ")));
             }
             format!("algorithm {}", resolved_names.join(" "))
         }

@@ -27,10 +27,7 @@ fn unambiguous_prefix_selects_a_scenario() {
     let select = |name| {
         let selected_scenarios = select_scenarios(&all_scenarios, name)?;
         Ok::<_, anyhow::Error>(
-            selected_scenarios
-                .iter()
-                .map(|s| s.name.clone())
-                .collect::<Vec<_>>(),
+            selected_scenarios.iter().map(|s| s.name.clone()).collect::<Vec<_>>(),
         )
     };
     assert_eq!(select("px01").expect("clear"), ["px01_one"]);
@@ -83,10 +80,7 @@ fn unknown_name_is_rejected_with_its_line_and_the_known_names() {
     ] {
         let text = ELECTION_SCRIPT.replace("elect a", line);
         let error = play(&text).expect_err(line).to_string();
-        assert!(
-            error.contains(":4: ") && error.contains(known_name),
-            "{error}"
-        );
+        assert!(error.contains(":4: ") && error.contains(known_name), "{error}");
     }
 }
 
@@ -95,31 +89,16 @@ fn misworded_step_is_rejected_with_an_example() {
     let register_preamble = "algorithm paxos\nnodes 3\n";
     for (preamble, line, example) in [
         (register_preamble, "propose a X", "write `propose a k@1 X`"),
-        (
-            register_preamble,
-            "expect chosen X",
-            "write `expect chosen k@1 X`",
-        ),
+        (register_preamble, "expect chosen X", "write `expect chosen k@1 X`"),
         (register_preamble, "cut a b", "write `cut a-b`"),
         (register_preamble, "delay 10ms", "write `delay a-b 20ms`"),
-        (
-            register_preamble,
-            "disk b slow",
-            "write `disk b by hand` or `disk b at",
-        ),
-        (
-            "algorithm twophase\nnodes 3\n",
-            "vote b T",
-            "`vote b T yes`",
-        ),
+        (register_preamble, "disk b slow", "write `disk b by hand` or `disk b at"),
+        ("algorithm twophase\nnodes 3\n", "vote b T", "`vote b T yes`"),
     ] {
         let text = format!("{preamble}{line}\nuntil converged\n");
         let error = play(&text).expect_err(line).to_string();
         let prefix = format!(":3: `{line}`: ");
-        assert!(
-            error.contains(&prefix) && error.contains(example),
-            "{error}"
-        );
+        assert!(error.contains(&prefix) && error.contains(example), "{error}");
     }
     let text = ELECTION_SCRIPT.replace("until", "read a k\nuntil");
     let error = play(&text).expect("it can be read").expect_err("a log");
@@ -136,20 +115,14 @@ fn algorithm_names_tolerate_case_and_spacing() {
     }
     let two_algorithm_script = ELECTION_SCRIPT.replace("raft", "Raft, Multi-Paxos raft # both");
     let scenarios = load_text(&two_algorithm_script).expect("both are known");
-    let algorithm_names: Vec<_> = scenarios
-        .iter()
-        .map(|candidate| candidate.player.name)
-        .collect();
+    let algorithm_names: Vec<_> = scenarios.iter().map(|candidate| candidate.player.name).collect();
     assert_eq!(algorithm_names, ["raft", "multipaxos"]);
     for scenario in &scenarios {
         let result = scenario.play().expect("it can be read");
         result.expect("it plays");
     }
     for (line, expected_error) in [
-        (
-            "on rfat expect leader a",
-            ":3: `on rfat expect leader a`: `rfat` is not an algorithm",
-        ),
+        ("on rfat expect leader a", ":3: `on rfat expect leader a`: `rfat` is not an algorithm"),
         (
             "algorithm zab",
             "choose from paxos, multipaxos, raft, twophase, threephase; a scenario for one of your own is played by a test",
@@ -166,9 +139,7 @@ fn algorithm_names_tolerate_case_and_spacing() {
 #[test]
 fn a_script_ends_at_four_dashes_alone_on_a_line() {
     let script_with_transcript = format!("{ELECTION_SCRIPT}----  \r\n> nodes 3\nnever read\n");
-    play(&script_with_transcript)
-        .expect("it can be read")
-        .expect("it plays");
+    play(&script_with_transcript).expect("it can be read").expect("it plays");
     for dash_line in ["-----", "---- later", "----> b"] {
         let text = format!("{ELECTION_SCRIPT}{dash_line}\nexpect leader b\n");
         let error = play(&text).expect_err(dash_line).to_string();
@@ -184,10 +155,7 @@ fn the_example_in_the_documentation_plays() {
     let (_, example) = section.split_once("```text\n").expect("an example");
     let (example, _) = example.split_once("```").expect("its end");
     let transcript = play(example).expect("it can be read").expect("it plays");
-    assert!(
-        transcript.to_string().contains("expect told"),
-        "{transcript}"
-    );
+    assert!(transcript.to_string().contains("expect told"), "{transcript}");
 }
 
 #[test]
@@ -201,10 +169,7 @@ fn nodes_that_do_not_exist_fail_the_step_that_names_them() {
     ] {
         let text = ELECTION_SCRIPT.replace("until", &format!("{line}\nuntil"));
         let error = play(&text).expect("it can be read").expect_err(line);
-        assert!(
-            error.line == 5 && error.reason.contains("a, b, c"),
-            "{error}"
-        );
+        assert!(error.line == 5 && error.reason.contains("a, b, c"), "{error}");
     }
 }
 
@@ -213,13 +178,9 @@ fn advancing_time_at_once_or_in_steps_gives_the_same_result() {
     const PREAMBLE: &str = "nodes 3\ndelay all 10ms\ndisk all takes 2ms\nseed 7\npropose a X";
     let play = |step_count: u32| {
         let mut session = scenario::Session::<raft::Raft, LogWords>::new(&raft::Options::set);
-        PREAMBLE
-            .lines()
-            .for_each(|line| session.play(line).expect(line));
+        PREAMBLE.lines().for_each(|line| session.play(line).expect(line));
         for _ in 0..step_count {
-            session
-                .pass(Duration::from_secs(1) / step_count)
-                .expect("it holds");
+            session.pass(Duration::from_secs(1) / step_count).expect("it holds");
         }
         session.finish().expect("it ends alive").to_string()
     };
@@ -249,23 +210,14 @@ fn older_response_is_not_attributed_to_the_last_read() {
         (&*script_after_read, "read a"),
         (&*script_after_read, "crash a\nrestart a"),
         // The first read completes while the second waits for another heartbeat.
-        (
-            preamble,
-            "deliver a->b Heartbeat\nread a\ndeliver b->a Heard",
-        ),
+        (preamble, "deliver a->b Heartbeat\nread a\ndeliver b->a Heard"),
     ] {
         let text = format!("{preamble}{extra_steps}\nexpect read X at a");
         let error = play(&text).expect("it can be read").expect_err(extra_steps);
         let actual = (error.text.as_str(), error.reason.as_str());
-        assert_eq!(
-            actual,
-            ("expect read X at a", "it was told nothing"),
-            "{extra_steps}"
-        );
+        assert_eq!(actual, ("expect read X at a", "it was told nothing"), "{extra_steps}");
     }
     let script_with_second_read =
         format!("{script_after_read}read a\nuntil converged\nexpect read X at a");
-    play(&script_with_second_read)
-        .expect("it can be read")
-        .expect("it plays");
+    play(&script_with_second_read).expect("it can be read").expect("it plays");
 }

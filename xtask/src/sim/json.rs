@@ -14,10 +14,7 @@ pub(crate) struct Simulation {
 
 impl Default for Simulation {
     fn default() -> Self {
-        Self {
-            schema: 1,
-            runs: Vec::new(),
-        }
+        Self { schema: 1, runs: Vec::new() }
     }
 }
 
@@ -109,12 +106,7 @@ pub(crate) struct WholeNode {
 
 impl Violation {
     fn write_with_label(&self, label: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            seed,
-            property,
-            detail,
-            replay_command,
-        } = self;
+        let Self { seed, property, detail, replay_command } = self;
         writeln!(f, "  {label} {property} (seed {seed}): {detail}")?;
         writeln!(f, "    {replay_command}")
     }
@@ -124,21 +116,14 @@ impl Run {
     /// Properties that were never checked, because no run reached a state in which they are.
     pub(crate) fn never_checked(&self) -> Vec<&str> {
         let unchecked_properties = self.check_counts.iter().filter(|(_, count)| **count == 0);
-        unchecked_properties
-            .map(|(property, _)| property.as_str())
-            .collect()
+        unchecked_properties.map(|(property, _)| property.as_str()).collect()
     }
 
     /// Situations that no whole-node seed has reached.
     pub(crate) fn never_reached(&self) -> Vec<&str> {
-        let situations = self
-            .whole_node
-            .iter()
-            .flat_map(|run| &run.seeds_by_situation);
+        let situations = self.whole_node.iter().flat_map(|run| &run.seeds_by_situation);
         let missed_situations = situations.filter(|(_, seed_count)| **seed_count == 0);
-        missed_situations
-            .map(|(situation, _)| situation.as_str())
-            .collect()
+        missed_situations.map(|(situation, _)| situation.as_str()).collect()
     }
 
     /// Kinds of fault that were asked for and never took effect.
@@ -179,17 +164,11 @@ impl Run {
         );
         let unchecked_properties = self.never_checked();
         if !unchecked_properties.is_empty() {
-            summary.push_str(&format!(
-                "; never checked: {}",
-                unchecked_properties.join(", ")
-            ));
+            summary.push_str(&format!("; never checked: {}", unchecked_properties.join(", ")));
         }
         let uninjected_faults = self.never_injected();
         if !uninjected_faults.is_empty() {
-            summary.push_str(&format!(
-                "; never injected: {}",
-                uninjected_faults.join(", ")
-            ));
+            summary.push_str(&format!("; never injected: {}", uninjected_faults.join(", ")));
         }
         if self.assumptions == Assumptions::Outside {
             let expected_violation_count = self.expected_violations.len();
@@ -208,44 +187,22 @@ impl fmt::Display for Run {
         let layout_flag = layout_flag.or(groups_flag).unwrap_or_default();
         let name = crate::variant::canonical_name(&self.algorithm, &self.options);
         writeln!(f, "{name}{layout_flag}: {}", self.summary())?;
-        if let Some(WholeNode {
-            simulated_seconds,
-            real_seconds,
-            digest,
-            ..
-        }) = &self.whole_node
-        {
+        if let Some(WholeNode { simulated_seconds, real_seconds, digest, .. }) = &self.whole_node {
             writeln!(
                 f,
                 "  simulated  {simulated_seconds:.0} s in {real_seconds:.1} s, digest {digest}"
             )?;
         }
-        writeln!(
-            f,
-            "  operations of unknown outcome  {}",
-            self.unknown_outcome_count
-        )?;
+        writeln!(f, "  operations of unknown outcome  {}", self.unknown_outcome_count)?;
         let mut injected_faults = self.fault_counts.clone();
         injected_faults.retain(|_, count| *count > 0);
         writeln!(f, "  faults injected  {}", format_counts(&injected_faults))?;
-        writeln!(
-            f,
-            "  properties checked  {}",
-            format_counts(&self.check_counts)
-        )?;
+        writeln!(f, "  properties checked  {}", format_counts(&self.check_counts))?;
         if !self.operator_action_counts.is_empty() {
-            writeln!(
-                f,
-                "  operator  {}",
-                format_counts(&self.operator_action_counts)
-            )?;
+            writeln!(f, "  operator  {}", format_counts(&self.operator_action_counts))?;
         }
         if let Some(whole_node) = &self.whole_node {
-            writeln!(
-                f,
-                "  seeds that reached  {}",
-                format_counts(&whole_node.seeds_by_situation)
-            )?;
+            writeln!(f, "  seeds that reached  {}", format_counts(&whole_node.seeds_by_situation))?;
         }
         for violation in &self.violations {
             violation.write_with_label("VIOLATED", f)?;

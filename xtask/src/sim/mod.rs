@@ -32,11 +32,8 @@ use whole_node::Launcher;
 
 /// Runs `sim`.
 pub(crate) fn command<R: Registry>(flags: &SimFlags) -> anyhow::Result<u8> {
-    let supported_faults = if flags.whole_node {
-        whole_node::fault_kinds()
-    } else {
-        KINDS.to_vec()
-    };
+    let supported_faults =
+        if flags.whole_node { whole_node::fault_kinds() } else { KINDS.to_vec() };
     let settings = Settings {
         nodes: flags.nodes.map(usize::from),
         operations: flags.operations.into(),
@@ -170,9 +167,7 @@ fn check_coordinator_placement(
         ));
     }
     if flags.playground.is_some() {
-        return Err(refusal(
-            "--playground: the page has no replicated coordinator",
-        ));
+        return Err(refusal("--playground: the page has no replicated coordinator"));
     }
     Ok(())
 }
@@ -193,11 +188,7 @@ fn check_options(flags: &SimFlags, variant: &Variant, catalogue: Catalogue) -> a
             "{variant}: quorum sizes depend on the size of the cluster; add --nodes"
         )));
     }
-    catalogue.validate(
-        variant.algorithm,
-        &variant.options,
-        flags.nodes.unwrap_or(3),
-    )
+    catalogue.validate(variant.algorithm, &variant.options, flags.nodes.unwrap_or(3))
 }
 
 /// The run at which the playground opens: that of the first algorithm whose seed violated a property, or the
@@ -205,11 +196,7 @@ fn check_options(flags: &SimFlags, variant: &Variant, catalogue: Catalogue) -> a
 fn initial_view_of(flags: &SimFlags, simulation: &Simulation) -> anyhow::Result<InitialView> {
     let has_violations =
         |run: &&Run| !run.violations.is_empty() || !run.expected_violations.is_empty();
-    let run = simulation
-        .runs
-        .iter()
-        .find(has_violations)
-        .or(simulation.runs.first());
+    let run = simulation.runs.iter().find(has_violations).or(simulation.runs.first());
     let run = run.ok_or_else(|| refusal("--playground: nothing was run"))?;
     let mut args = format!("seed={}", flags.seed.unwrap_or(1));
     if let Some(nodes) = flags.nodes {
@@ -221,10 +208,7 @@ fn initial_view_of(flags: &SimFlags, simulation: &Simulation) -> anyhow::Result<
             format_fault_kinds(&parse_fault_kinds(flags.faults.as_deref(), KINDS.to_vec())?);
         args.push_str(&format!(" faults={faults}"));
     }
-    Ok(InitialView::Seed {
-        algorithm: run.algorithm.clone(),
-        arguments: args,
-    })
+    Ok(InitialView::Seed { algorithm: run.algorithm.clone(), arguments: args })
 }
 
 /// Reads `--faults`.
@@ -251,11 +235,7 @@ fn parse_fault_kinds(
     match kinds.iter().find(|kind| !supported_faults.contains(kind)) {
         Some(kind) => Err(invalid_faults_error(format!(
             "{kind} needs real processes; the simulator knows {}",
-            supported_faults
-                .iter()
-                .map(|kind| kind.word())
-                .collect::<Vec<_>>()
-                .join(", ")
+            supported_faults.iter().map(|kind| kind.word()).collect::<Vec<_>>().join(", ")
         ))),
         None => Ok(kinds),
     }
@@ -367,15 +347,11 @@ impl AlgorithmRun<'_> {
                     seeds::show_trace(&outcome, &outcome.trace, self.flags.json);
                 }
                 totals.add(outcome);
-                progress.at(
-                    totals.seeds,
-                    &format!("{} violations", totals.violations.len()),
-                );
+                progress.at(totals.seeds, &format!("{} violations", totals.violations.len()));
             },
         );
-        let run = totals.finish(name, assumptions, elapsed, |seed| {
-            self.replay_command(&title, faults, seed)
-        });
+        let run = totals
+            .finish(name, assumptions, elapsed, |seed| self.replay_command(&title, faults, seed));
         self.report(run, progress);
     }
 
@@ -411,10 +387,7 @@ impl AlgorithmRun<'_> {
         self.run_seeds::<A>(&settings, None, Assumptions::Inside);
         // A single seed is replayed without this second run, which needs `--faults`.
         if fails_outside_model && self.flags.seed.is_none() {
-            let partition_settings = Settings {
-                faults: PARTITION_FAULTS.to_vec(),
-                ..settings
-            };
+            let partition_settings = Settings { faults: PARTITION_FAULTS.to_vec(), ..settings };
             let kind_names = format_fault_kinds(&PARTITION_FAULTS);
             self.run_seeds::<A>(&partition_settings, Some(&kind_names), Assumptions::Outside);
         }
@@ -456,10 +429,8 @@ impl AlgorithmRun<'_> {
                     seeds::show_trace(&result.outcome, &result.trace, flags.json);
                 }
                 if let Some(error) = result.machine_error() {
-                    self.machine_error = Some(format!(
-                        "seed {} could not run: {error}",
-                        result.outcome.seed
-                    ));
+                    self.machine_error =
+                        Some(format!("seed {} could not run: {error}", result.outcome.seed));
                     return;
                 }
                 simulated_time += result.elapsed;
@@ -471,10 +442,7 @@ impl AlgorithmRun<'_> {
                 }
                 totals.add_procedures(result.procedures);
                 totals.add(result.outcome);
-                progress.at(
-                    totals.seeds,
-                    &format!("{} violations", totals.violations.len()),
-                );
+                progress.at(totals.seeds, &format!("{} violations", totals.violations.len()));
             },
         );
         let assumptions = match totals.expected_violations.is_empty() {
@@ -537,10 +505,7 @@ mod tests {
     fn fault_list_is_parsed_and_unknown_kinds_are_named() {
         assert_eq!(kinds_of(None).expect("all"), KINDS);
         assert_eq!(kinds_of(Some("none")).expect("calm"), []);
-        assert_eq!(
-            kinds_of(Some("drop,kill")).expect("two"),
-            [FaultKind::Drop, FaultKind::Kill]
-        );
+        assert_eq!(kinds_of(Some("drop,kill")).expect("two"), [FaultKind::Drop, FaultKind::Kill]);
         for list in ["drop, kill", " Kill ,cut", "none"] {
             let kinds = kinds_of(Some(list)).expect(list);
             let kind_names = format_fault_kinds(&kinds);

@@ -58,11 +58,8 @@ pub(crate) fn merge_operator_run(
     mut plain_outcome: Outcome,
     run_operated: impl FnOnce() -> Option<(Outcome, Operated)>,
 ) -> (Outcome, Option<Operated>) {
-    let Some((mut operator_outcome, operator_stats)) = plain_outcome
-        .violation
-        .is_none()
-        .then(run_operated)
-        .flatten()
+    let Some((mut operator_outcome, operator_stats)) =
+        plain_outcome.violation.is_none().then(run_operated).flatten()
     else {
         return (plain_outcome, None);
     };
@@ -91,10 +88,7 @@ pub(crate) fn show_trace(
     trace: &[impl std::fmt::Display],
     is_stdout_json: bool,
 ) {
-    let mut text = format!(
-        "seed {}, {} nodes, {}\n",
-        outcome.seed, outcome.nodes, outcome.drawn
-    );
+    let mut text = format!("seed {}, {} nodes, {}\n", outcome.seed, outcome.nodes, outcome.drawn);
     for event in trace {
         text.push_str(&format!("{event}\n"));
     }
@@ -136,10 +130,8 @@ impl SeedTotals {
             *self.checks.entry(property.to_owned()).or_default() += count;
         }
         let seed = outcome.seed;
-        self.violations
-            .extend(outcome.violation.map(|violation| (seed, violation)));
-        self.expected_violations
-            .extend(outcome.expected.map(|violation| (seed, violation)));
+        self.violations.extend(outcome.violation.map(|violation| (seed, violation)));
+        self.expected_violations.extend(outcome.expected.map(|violation| (seed, violation)));
     }
 
     /// Adds what the operator of one seed has done.
@@ -223,9 +215,7 @@ mod tests {
             ..Outcome::default()
         };
         let elapsed = run_in_parallel(1..101, usize::MAX, run_seed, |outcome| totals.add(outcome));
-        let run = totals.finish("x", Assumptions::Inside, elapsed, |seed| {
-            format!("again {seed}")
-        });
+        let run = totals.finish("x", Assumptions::Inside, elapsed, |seed| format!("again {seed}"));
         assert_eq!((run.seed_count, run.event_count), (100, 100));
         let seeds: Vec<_> = run.violations.iter().map(|failure| failure.seed).collect();
         assert_eq!(seeds, [10, 20, 30, 40, 50, 60, 70, 80, 90, 100]);

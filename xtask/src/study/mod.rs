@@ -61,15 +61,10 @@ fn plan_batches(
             commands => batches.push((question, Batch::new(commands, hosts, seed, catalogue)?)),
         }
     }
-    let skipped_note = format!(
-        "`{}` has no rows for --algorithm {}",
-        skipped_names.join(","),
-        flags.algorithm
-    );
+    let skipped_note =
+        format!("`{}` has no rows for --algorithm {}", skipped_names.join(","), flags.algorithm);
     if batches.is_empty() {
-        return Err(refusal(format!(
-            "{skipped_note}; choose another study or algorithm"
-        )));
+        return Err(refusal(format!("{skipped_note}; choose another study or algorithm")));
     }
     if !skipped_names.is_empty() {
         eshowln!("{skipped_note}, and is left out");
@@ -89,10 +84,7 @@ async fn run(
     let mut write_result = Ok(());
     for (question, batch) in batches {
         let (run_count, load_seconds) = (batch.run_count(), batch.load_time().as_secs());
-        eshowln!(
-            "{}: {run_count} runs, {load_seconds} s under load",
-            question.title
-        );
+        eshowln!("{}: {run_count} runs, {load_seconds} s under load", question.title);
         let progress_label = || {
             run_number += 1;
             let elapsed_seconds = started_at.elapsed().as_secs();
@@ -120,11 +112,7 @@ async fn run(
     write_result?;
     eshowln!("study: {}", directory.join(PAGE_FILE).display());
     let mut runs = sections.iter().flat_map(|section| &section.report.runs);
-    Ok(if runs.any(cluster::has_failed) {
-        FAILED
-    } else {
-        DONE
-    })
+    Ok(if runs.any(cluster::has_failed) { FAILED } else { DONE })
 }
 
 /// Writes the report of the newest section, and the page and the JSON of all sections.
@@ -134,14 +122,8 @@ fn write_results(command: &str, sections: &[Experiment], directory: &Path) -> an
         newest_section.report.write(&directory)?;
         newest_section.report.write_drawings(&directory)?;
     }
-    report::write(
-        &directory.join(JSON_FILE),
-        &Study::new(command, sections).to_json(),
-    )?;
-    report::write(
-        &directory.join(PAGE_FILE),
-        &Study::new(command, sections).to_html(),
-    )?;
+    report::write(&directory.join(JSON_FILE), &Study::new(command, sections).to_json())?;
+    report::write(&directory.join(PAGE_FILE), &Study::new(command, sections).to_html())?;
     Ok(())
 }
 
@@ -154,9 +136,7 @@ mod tests {
     use std::time::Duration;
 
     fn planned_batches(line: &str) -> Vec<(&'static Question, Batch)> {
-        let args = ["xtask", "study"]
-            .into_iter()
-            .chain(line.split_whitespace());
+        let args = ["xtask", "study"].into_iter().chain(line.split_whitespace());
         let Command::Study(flags) = Arguments::parse_from(args).command else {
             unreachable!("the command is `study`");
         };
@@ -198,14 +178,8 @@ mod tests {
             let command = &planned_batches(line)[0].1.command;
             assert!(command.contains(expected_args), "{command}");
         }
-        assert_eq!(
-            planned_batches("--hosts 127.0.0.1,127.0.0.2").len(),
-            QUESTIONS.len()
-        );
-        assert_eq!(
-            planned_batches("--algorithm 2pc").len(),
-            QUESTIONS.len() - 1
-        );
+        assert_eq!(planned_batches("--hosts 127.0.0.1,127.0.0.2").len(), QUESTIONS.len());
+        assert_eq!(planned_batches("--algorithm 2pc").len(), QUESTIONS.len() - 1);
     }
 
     #[test]
@@ -213,10 +187,7 @@ mod tests {
         let command = &planned_batches("failover")[0].1.command;
         assert!(command.contains("--coordinator replicated"), "{command}");
         for line in command.lines() {
-            assert!(
-                line.matches("kill:").count() == 5 && line.contains("--repeat 2"),
-                "{line}"
-            );
+            assert!(line.matches("kill:").count() == 5 && line.contains("--repeat 2"), "{line}");
         }
     }
 
@@ -225,13 +196,8 @@ mod tests {
     fn all_studies_are_planned_to_fit_into_fifteen_minutes() {
         let estimated_duration =
             |batch: &Batch| batch.load_time() + Duration::from_secs(batch.run_count() as u64);
-        let total_duration: Duration = planned_batches("")
-            .iter()
-            .map(|(_, batch)| estimated_duration(batch))
-            .sum();
-        assert!(
-            total_duration < Duration::from_secs(14 * 60),
-            "{total_duration:?}"
-        );
+        let total_duration: Duration =
+            planned_batches("").iter().map(|(_, batch)| estimated_duration(batch)).sum();
+        assert!(total_duration < Duration::from_secs(14 * 60), "{total_duration:?}");
     }
 }

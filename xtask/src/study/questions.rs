@@ -145,9 +145,7 @@ impl Question {
             Study::Contention => Topic::Contention {
                 timeout_ms: study_flags.timeout_ms.unwrap_or(CONTENTION_TIMEOUT_MS),
             },
-            Study::Failover => Topic::Failover {
-                downtime_ms: DOWNTIME_MS,
-            },
+            Study::Failover => Topic::Failover { downtime_ms: DOWNTIME_MS },
             Study::Regions => Topic::Regions,
             Study::Size => Topic::Size,
         }
@@ -259,11 +257,7 @@ fn placement_args(study_flags: &StudyFlags, host_count: usize) -> anyhow::Result
     let mut region_args = vec![regions_arg.clone()];
     region_args.extend(study_flags.node_regions.as_deref().map(nodes_at_arg));
     let regions = Batch::best_region_first(&region_args)?;
-    Ok(vec![
-        regions_arg,
-        nodes_at_arg(&regions.join(",")),
-        clients_arg(regions.len()),
-    ])
+    Ok(vec![regions_arg, nodes_at_arg(&regions.join(",")), clients_arg(regions.len())])
 }
 
 fn split_args(line: &str) -> Vec<String> {

@@ -26,9 +26,7 @@ pub(super) fn split_off(
         )),
         None | Some("exponential") => Ok(Options::new()),
         Some(NO_BACKOFF) => Ok([(BACKOFF_OPTION.to_owned(), NO_BACKOFF.to_owned())].into()),
-        Some(value) => Err(format!(
-            "{algorithm}'s backoff is exponential|none, but got `{value}`"
-        )),
+        Some(value) => Err(format!("{algorithm}'s backoff is exponential|none, but got `{value}`")),
     }
 }
 
@@ -41,7 +39,5 @@ pub(crate) fn node_options(algorithm: &str, options: &Options) -> Options {
 
 /// Whether clients pause and retry after an abort.
 pub(crate) fn backs_off(options: &Options) -> bool {
-    options
-        .get(BACKOFF_OPTION)
-        .is_none_or(|policy| policy != NO_BACKOFF)
+    options.get(BACKOFF_OPTION).is_none_or(|policy| policy != NO_BACKOFF)
 }

@@ -73,9 +73,7 @@ pub(crate) fn parse(
     for word in list.split(',').map(str::trim) {
         let variant = parse_variant(word, algorithm_names, defaults).map_err(invalid_list_error)?;
         if variants.contains(&variant) {
-            return Err(invalid_list_error(format!(
-                "`{word}` selects {variant} a second time"
-            )));
+            return Err(invalid_list_error(format!("`{word}` selects {variant} a second time")));
         }
         variants.push(variant);
     }
@@ -95,10 +93,7 @@ fn parse_variant(
     }
     let Some(algorithm) = algorithms::known(name.trim(), algorithm_names) else {
         let suggestion = algorithms::meant(name, algorithm_names.iter().copied());
-        return Err(format!(
-            "`{name}` is not one of {}{suggestion}",
-            algorithm_names.join(", ")
-        ));
+        return Err(format!("`{name}` is not one of {}{suggestion}", algorithm_names.join(", ")));
     };
     let mut options = Options::new();
     for pair in option_list.split_terminator('+') {
@@ -150,25 +145,15 @@ mod tests {
             "threephase:eager=on+mode=quorum",
             "twophase",
         ];
-        assert_eq!(
-            canonical_names(list, Defaults::Drop).expect("it is valid"),
-            expected
-        );
+        assert_eq!(canonical_names(list, Defaults::Drop).expect("it is valid"), expected);
         let names_with_defaults = canonical_names("raft,raft:reads=leader", Defaults::Keep);
-        assert_eq!(
-            names_with_defaults.expect("it is valid")[1],
-            "raft:reads=leader"
-        );
+        assert_eq!(names_with_defaults.expect("it is valid")[1], "raft:reads=leader");
     }
 
     #[test]
     fn options_reach_the_protocols() {
         assert!(applied_options::<raft::Raft>("raft:reads=follower").reads_anywhere);
-        assert!(
-            applied_options::<raft::Raft>("raft:reads=lease")
-                .lease_percent
-                .is_some()
-        );
+        assert!(applied_options::<raft::Raft>("raft:reads=lease").lease_percent.is_some());
         let multipaxos_options =
             applied_options::<multipaxos::MultiPaxos>("multipaxos:reads=lease+phase2=2");
         assert!(multipaxos_options.lease.is_some() && multipaxos_options.phase2 == Some(2));
@@ -178,10 +163,7 @@ mod tests {
         let twophase_options =
             applied_options::<twophase::TwoPhase>("2pc:locks=wait_die+coordinator=any");
         assert_eq!(
-            (
-                twophase_options.service.policy,
-                twophase_options.coordinator
-            ),
+            (twophase_options.service.policy, twophase_options.coordinator),
             (LockPolicy::WaitDie, None)
         );
         let threephase_options = applied_options::<threephase::ThreePhase>("3pc:mode=quorum");

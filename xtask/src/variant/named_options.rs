@@ -21,10 +21,7 @@ fn reset_conflicting(options: &Options, target: &mut dyn Any) {
         if resets_quorums {
             (target.phase1, target.phase2) = (None, None);
         }
-        if options
-            .keys()
-            .any(|name| name.starts_with("backoff_") || name == "sticky")
-        {
+        if options.keys().any(|name| name.starts_with("backoff_") || name == "sticky") {
             // These refine the default policy unless `backoff` names another, never a drawn one.
             target.backoff = paxos::Options::default().backoff;
         }
@@ -33,9 +30,7 @@ fn reset_conflicting(options: &Options, target: &mut dyn Any) {
             (target.phase1, target.phase2, target.learners) = (None, None, 0);
         }
     } else if let Some(target) = target.downcast_mut::<raft::Options>()
-        && options
-            .get("check_quorum")
-            .is_some_and(|value| value == "off")
+        && options.get("check_quorum").is_some_and(|value| value == "off")
     {
         // A lease requires the quorum check.
         target.lease_percent = None;
@@ -82,9 +77,8 @@ mod tests {
         impl Visitor for OptionChecker {
             fn visit<A: Runnable>(&mut self) {
                 let named_options = A::named_options();
-                for option in named_options
-                    .iter()
-                    .filter(|option| option.default_choice().is_some())
+                for option in
+                    named_options.iter().filter(|option| option.default_choice().is_some())
                 {
                     let name = option.name();
                     let mut seen_debug_texts = vec![format!("{:?}", A::Options::default())];

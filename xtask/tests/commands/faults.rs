@@ -77,10 +77,7 @@ fn a_fault_whose_target_is_down_has_no_outage() {
     let run = first_run(&output);
     let second_fault = &run["faults"][1];
     let detail = second_fault["detail"].as_str();
-    assert_eq!(
-        detail,
-        Some("it was never injected: its target did not run")
-    );
+    assert_eq!(detail, Some("it was never injected: its target did not run"));
     assert!(second_fault["outage_ms"].is_null(), "{second_fault}");
 }
 
@@ -107,10 +104,7 @@ fn faults_on_paused_or_dead_nodes_do_not_abort_the_run() {
         "node 2 synced too rarely",
         "node 3 exited before it reported",
     ] {
-        assert!(
-            reasons.contains(&format!("never injected: {expected_reason}")),
-            "{reasons}"
-        );
+        assert!(reasons.contains(&format!("never injected: {expected_reason}")), "{reasons}");
     }
 }
 
@@ -151,11 +145,7 @@ fn the_command_does_not_wait_for_a_fault_that_outlasts_the_run() {
     let status = || child.borrow_mut().try_wait().expect("it is ours");
     block_until("the command exits", || status().is_some());
     let stderr = fs::read_to_string(stderr_file).expect("it is text");
-    assert_eq!(
-        status().and_then(|status| status.code()),
-        Some(0),
-        "{stderr}"
-    );
+    assert_eq!(status().and_then(|status| status.code()), Some(0), "{stderr}");
     let report = fs::read(directory.path().join("report.json")).expect("it was written");
     let report: Value = serde_json::from_slice(&report).expect("it is JSON");
     assert_eq!(report["runs"][0]["faults"][0]["node"], 3, "{report}");
@@ -171,10 +161,7 @@ fn interrupt_ends_the_load_and_kills_paused_remote_nodes() {
     // process.
     let ssh = directory.fake_ssh("setsid sh -c \"$2\"\nexit $?");
     let program = directory.link_program();
-    let hosts_line = format!(
-        "127.0.0.1 folder={} program={program}\n",
-        remote_dir.display()
-    );
+    let hosts_line = format!("127.0.0.1 folder={} program={program}\n", remote_dir.display());
     fs::write(&hosts_file, hosts_line).expect("the test directory is writable");
     let extra_args = format!(
         "--rate 10 --duration 600 --fault pause:2@0s+500s --hosts {} --ssh {}",
@@ -188,11 +175,7 @@ fn interrupt_ends_the_load_and_kills_paused_remote_nodes() {
         .spawn();
     let child = child.expect("it can be run");
     let remote_dir = remote_dir.to_str().expect("the path is text");
-    let is_paused = || {
-        node_processes(remote_dir)
-            .iter()
-            .any(|(_, state)| state == "T")
-    };
+    let is_paused = || node_processes(remote_dir).iter().any(|(_, state)| state == "T");
     block_until("node 2 is stopped", is_paused);
     let pid = Pid::from_child(&child);
     kill_process(pid, Signal::INT).expect("it runs");
@@ -219,18 +202,11 @@ fn transactions_stay_in_doubt_while_their_coordinator_is_down() {
     let run = first_run(&xtask(&command_line.split_whitespace().collect::<Vec<_>>()));
     assert_eq!(run["check"]["ok"], true, "{run}");
     assert_eq!(run["load"]["participants"], 2);
-    assert_eq!(
-        run["progress"]["operations"].as_array().map(Vec::len),
-        Some(40)
-    );
+    assert_eq!(run["progress"]["operations"].as_array().map(Vec::len), Some(40));
     let fault = &run["faults"][0];
     assert!(
         fault["in_doubt"]["locks"].as_u64() > Some(0) && fault["in_doubt"]["ms"].is_null(),
         "{fault}"
     );
-    assert_eq!(
-        fault["sites"][1]["writes"],
-        serde_json::json!({"ms": null}),
-        "{fault}"
-    );
+    assert_eq!(fault["sites"][1]["writes"], serde_json::json!({"ms": null}), "{fault}");
 }

@@ -30,10 +30,7 @@ fn many_groups_survive_the_loss_of_the_node_that_leads_most() {
     let json: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
     let runs = json["runs"].as_array().expect("a list");
     let run = &runs[0];
-    assert_eq!(
-        (&run["groups"], &run["placement"]),
-        (&7.into(), &"same host".into())
-    );
+    assert_eq!((&run["groups"], &run["placement"]), (&7.into(), &"same host".into()));
     assert_eq!(run["check"]["ok"], true, "{run}");
     assert!(run["operations"].as_u64() > Some(0), "{run}");
     assert!(run["per_operation"]["syncs"].as_f64() > Some(0.0), "{run}");
@@ -72,10 +69,7 @@ fn expect_four_shard_run(output: &Output) -> Value {
     assert!(output.status.success(), "{}", text(&output.stderr));
     let json: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
     let run = &json["runs"][0];
-    assert_eq!(
-        (&run["algorithm"], &run["shards"]),
-        (&"twophase".into(), &4.into())
-    );
+    assert_eq!((&run["algorithm"], &run["shards"]), (&"twophase".into(), &4.into()));
     run.clone()
 }
 

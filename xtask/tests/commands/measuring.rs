@@ -64,10 +64,7 @@ fn failed_run_is_named_on_stderr_with_json_output() {
     let output = run_cluster(args, &directory);
     let stderr = text(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{stderr}");
-    assert!(
-        stderr.contains("problem: raft: nothing was done"),
-        "{stderr}"
-    );
+    assert!(stderr.contains("problem: raft: nothing was done"), "{stderr}");
 }
 
 #[test]
@@ -76,10 +73,7 @@ fn persistent_rejection_aborts_the_run_with_the_reason() {
     let output = run_cluster("--payload 2MiB --duration 1s", &directory);
     let stderr = text(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{stderr}");
-    assert!(
-        stderr.contains("values of 2097152 bytes are rejected"),
-        "{stderr}"
-    );
+    assert!(stderr.contains("values of 2097152 bytes are rejected"), "{stderr}");
     // The report must contain the run, so that `compare` sees the failure.
     let run = first_run(&output);
     assert_eq!(run["verdict"]["valid"], false, "{run}");
@@ -133,12 +127,7 @@ fn a_page_stays_intact_when_its_disk_is_full() {
     // No file may have more than a block, and a write that goes beyond fails as on a full disk.
     let size_limited_script = "trap '' XFSZ; ulimit -f 1; exec \"$0\" report \"$1\"";
     let mut shell = std::process::Command::new("sh");
-    shell.args([
-        "-c",
-        size_limited_script,
-        env!("CARGO_BIN_EXE_xtask"),
-        directory.path_str(),
-    ]);
+    shell.args(["-c", size_limited_script, env!("CARGO_BIN_EXE_xtask"), directory.path_str()]);
     let output = shell.output().expect("there is a shell");
     let stderr = text(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{stderr}");
@@ -157,12 +146,7 @@ fn a_report_is_read_from_a_pipe_too() {
     for command in ["report /dev/stdin", "compare /dev/stdin \"$1\""] {
         let pipe_script = format!("cat \"$1/report.json\" | \"$0\" {command}");
         let mut shell = std::process::Command::new("sh");
-        shell.args([
-            "-c",
-            &pipe_script,
-            env!("CARGO_BIN_EXE_xtask"),
-            directory.path_str(),
-        ]);
+        shell.args(["-c", &pipe_script, env!("CARGO_BIN_EXE_xtask"), directory.path_str()]);
         let output = shell.output().expect("there is a shell");
         let stderr = text(&output.stderr);
         assert_eq!(output.status.code(), Some(0), "{command}: {stderr}");
@@ -193,24 +177,14 @@ fn reports_with_nothing_in_common_do_not_pass() {
     let (first_report, second_report) = (write_report("a", 64), write_report("b", 128));
     for extra_args in [&[][..], &["--fail-above", "5"]] {
         let output = xtask(
-            &[
-                &["compare", first_report.as_str(), second_report.as_str()],
-                extra_args,
-            ]
-            .concat(),
+            &[&["compare", first_report.as_str(), second_report.as_str()], extra_args].concat(),
         );
         let stderr = text(&output.stderr);
         assert_eq!(output.status.code(), Some(2), "{stderr}");
         assert!(stderr.contains("nothing was compared"), "{stderr}");
-        assert!(
-            stderr.contains("64 B") && stderr.contains("128 B"),
-            "{stderr}"
-        );
+        assert!(stderr.contains("64 B") && stderr.contains("128 B"), "{stderr}");
         assert!(stderr.contains("report A B --into DIR"), "{stderr}");
-        assert!(
-            output.stdout.starts_with(b"not compared: "),
-            "no empty table"
-        );
+        assert!(output.stdout.starts_with(b"not compared: "), "no empty table");
     }
 }
 
@@ -227,32 +201,13 @@ fn reports_are_merged_into_a_new_report() {
     write_report("b", &sample.replace("\"payload\": 256", "\"payload\": 64"));
     write_report("other", &sample.replace("\"cores\": 2", "\"cores\": 8"));
     let paths = ["a", "b", "other", "all"].map(path);
-    let [
-        first_report,
-        second_report,
-        other_machine_report,
-        merged_dir,
-    ] = paths.each_ref().map(String::as_str);
+    let [first_report, second_report, other_machine_report, merged_dir] =
+        paths.each_ref().map(String::as_str);
     for (args, reason) in [
         (&["report", first_report, second_report][..], "--into"),
+        (&["report", first_report, second_report, "--into", second_report][..], "would replace"),
         (
-            &[
-                "report",
-                first_report,
-                second_report,
-                "--into",
-                second_report,
-            ][..],
-            "would replace",
-        ),
-        (
-            &[
-                "report",
-                first_report,
-                other_machine_report,
-                "--into",
-                merged_dir,
-            ][..],
+            &["report", first_report, other_machine_report, "--into", merged_dir][..],
             "cores 2 and 8",
         ),
     ] {
@@ -263,11 +218,8 @@ fn reports_are_merged_into_a_new_report() {
     }
     let merged_payloads = |extra_args: &[&str]| -> Vec<Value> {
         let output = xtask(
-            &[
-                &["report", first_report, second_report, "--into", merged_dir][..],
-                extra_args,
-            ]
-            .concat(),
+            &[&["report", first_report, second_report, "--into", merged_dir][..], extra_args]
+                .concat(),
         );
         assert!(output.status.success(), "{}", text(&output.stderr));
         let merged_report = fs::read(path("all/report.json")).expect("it was written");
@@ -286,10 +238,7 @@ fn peers_report_is_rejected_without_etcd() {
     let report_dir = directory.path().join("report");
     let mut peers_command = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"));
     // No program is found in this directory.
-    peers_command
-        .args(["peers", "--out"])
-        .arg(&report_dir)
-        .env("PATH", directory.path());
+    peers_command.args(["peers", "--out"]).arg(&report_dir).env("PATH", directory.path());
     let output = peers_command.output().expect("it can be run");
     let stderr = text(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{stderr}");
@@ -307,20 +256,14 @@ fn a_comparison_keeps_its_exit_status_when_its_output_is_not_read() {
     let mut report: Value = serde_json::from_str(sample).expect("it is JSON");
     let mut extra_run = report["runs"][0].clone();
     extra_run["algorithm"] = "multipaxos".into();
-    report["runs"]
-        .as_array_mut()
-        .expect("a list")
-        .push(extra_run);
+    report["runs"].as_array_mut().expect("a list").push(extra_run);
     let path = directory.path_str();
     let (baseline_path, missing_path) =
         (format!("{path}/baseline.json"), format!("{path}/missing"));
     fs::write(&baseline_path, report.to_string()).expect("there is room");
     for (args, expected_status) in [
         (&["compare", path, path][..], 0),
-        (
-            &["compare", baseline_path.as_str(), path, "--fail-above", "5"][..],
-            1,
-        ),
+        (&["compare", baseline_path.as_str(), path, "--fail-above", "5"][..], 1),
         (&["compare", path, missing_path.as_str()][..], 2),
         (&["report", path][..], 0),
         (&["report", "--table"][..], 0),
@@ -333,17 +276,10 @@ fn a_comparison_keeps_its_exit_status_when_its_output_is_not_read() {
         let stderr_writer = writer.try_clone().expect("a free number");
         let output = command.stdout(writer).output().expect("it can be run");
         let stderr = text(&output.stderr);
-        assert_eq!(
-            output.status.code(),
-            Some(expected_status),
-            "{args:?}: {stderr}"
-        );
+        assert_eq!(output.status.code(), Some(expected_status), "{args:?}: {stderr}");
         assert!(!stderr.contains("panicked"), "{args:?}: {stderr}");
         // Simulate `2>&1 | head`.
-        let status = command
-            .stderr(stderr_writer)
-            .status()
-            .expect("it can be run");
+        let status = command.stderr(stderr_writer).status().expect("it can be run");
         assert_eq!(status.code(), Some(expected_status), "{args:?}");
     }
 }
@@ -373,23 +309,14 @@ fn settings_that_differ_between_two_reports_are_named() {
     };
     assert_eq!(compare_with(&rerun_report), "");
     let message = compare_with(&changed_report);
-    assert!(
-        message.contains("the commands differ in --commit-delay:"),
-        "{message}"
-    );
-    assert!(
-        message.contains("environments differ: kernel "),
-        "{message}"
-    );
+    assert!(message.contains("the commands differ in --commit-delay:"), "{message}");
+    assert!(message.contains("environments differ: kernel "), "{message}");
     assert!(!message.contains("unknown"), "{message}");
     report["environment"]["cpu"] = "unknown".into();
     let unknown_cpu_report = write_report("d", &report);
     let output = xtask(&["compare", &unknown_cpu_report, &unknown_cpu_report]);
     let stderr = text(&output.stderr);
-    assert!(
-        stderr.ends_with("perhaps different: processor\n"),
-        "{stderr}"
-    );
+    assert!(stderr.ends_with("perhaps different: processor\n"), "{stderr}");
 }
 
 /// The source tree may be at another commit when a measurement ends, and a copy of the program may be older than the tree.
@@ -405,10 +332,7 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
         ["tools", "commit", "copy"].map(|name| directory.path().join(name));
     fs::create_dir(&tools_dir).expect("the test directory is writable");
     // In a tree without changes `git status` prints nothing.
-    let git_script = format!(
-        "#!/bin/sh\n[ $1 = status ] || cat {}\n",
-        commit_file.display()
-    );
+    let git_script = format!("#!/bin/sh\n[ $1 = status ] || cat {}\n", commit_file.display());
     let rustc_script = "#!/bin/sh\necho rustc 0.0.0\n";
     for (name, script) in [("git", &git_script[..]), ("rustc", rustc_script)] {
         let tool = tools_dir.join(name);
@@ -422,9 +346,7 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
     let command = |program: &Path, report_name: &str| {
         let mut command = Command::new(program);
         command.args(command_line.split_whitespace()).arg("--out");
-        command
-            .arg(directory.path().join(report_name))
-            .env("PATH", &search_path);
+        command.arg(directory.path().join(report_name)).env("PATH", &search_path);
         command.env("CARGO_TARGET_DIR", directory.path().join("target"));
         command.stdout(Stdio::null()).stderr(Stdio::null());
         command
@@ -443,20 +365,12 @@ fn a_report_names_the_commit_that_was_measured_or_none() {
         .spawn()
         .expect("it can be run");
     let cluster_dir = format!("target/cluster/raft-{}-0", child.id());
-    super::block_until("nodes start", || {
-        directory.path().join(&cluster_dir).exists()
-    });
+    super::block_until("nodes start", || directory.path().join(&cluster_dir).exists());
     fs::write(&commit_file, "later").expect("the test directory is writable");
     assert!(child.wait().expect("it exits").success());
     let recorded_environment = environment("new");
-    assert_eq!(
-        recorded_environment["git"], "measured",
-        "{recorded_environment}"
-    );
-    assert_ne!(
-        recorded_environment["rustc"], "rustc 0.0.0",
-        "{recorded_environment}"
-    );
+    assert_eq!(recorded_environment["git"], "measured", "{recorded_environment}");
+    assert_ne!(recorded_environment["rustc"], "rustc 0.0.0", "{recorded_environment}");
 
     // Avoid `fs::copy`: a process that another test starts meanwhile would keep the file open for
     // writing.
@@ -481,10 +395,7 @@ fn overwriting_a_report_is_announced_before_the_run() {
     assert_eq!(output.status.code(), Some(2), "{stderr}");
     let (warning_offset, run_start_offset) =
         (stderr.find("is replaced when"), stderr.find("\nseed "));
-    assert!(
-        warning_offset.is_some() && warning_offset < run_start_offset,
-        "{stderr}"
-    );
+    assert!(warning_offset.is_some() && warning_offset < run_start_offset, "{stderr}");
     let contents = fs::read_to_string(&report_path).expect("it is there");
     assert_eq!(contents, sample);
 }
@@ -523,10 +434,7 @@ fn interrupted_measurement_keeps_completed_runs() {
     let command_line = "cluster --algorithm raft --warmup 0 --durability memory --repeat 100 --out";
     let child = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"))
         .args(
-            command_line
-                .split(' ')
-                .chain([directory.path_str()])
-                .chain(short_run_flags.split(' ')),
+            command_line.split(' ').chain([directory.path_str()]).chain(short_run_flags.split(' ')),
         )
         .stdout(std::process::Stdio::null())
         .stderr(std::process::Stdio::piped())
@@ -542,11 +450,7 @@ fn interrupted_measurement_keeps_completed_runs() {
 
     let (_, advice) = stderr.split_once("kept: cargo xtask ").expect(stderr);
     let advised_output = xtask(&advice.split_whitespace().collect::<Vec<_>>());
-    assert!(
-        advised_output.status.success(),
-        "{}",
-        text(&advised_output.stderr)
-    );
+    assert!(advised_output.status.success(), "{}", text(&advised_output.stderr));
     assert!(text(&advised_output.stdout).contains("│ raft "));
 
     assert!(run_cluster(short_run_flags, &directory).status.success());
@@ -568,11 +472,8 @@ fn nodes_that_cannot_reach_each_other_are_named_and_not_measured() {
 esac
 exec sh -c "$2""#;
     let ssh = directory.fake_ssh(script);
-    let hosts_line = format!(
-        "127.0.0.1 folder={} program={}\n",
-        remote_dir.display(),
-        directory.link_program()
-    );
+    let hosts_line =
+        format!("127.0.0.1 folder={} program={}\n", remote_dir.display(), directory.link_program());
     fs::write(&hosts_file, hosts_line).expect("the test directory is writable");
     let args = format!(
         "--clients 1 --keys 10 --duration 300ms --hosts {} --ssh {}",
@@ -592,16 +493,11 @@ exec sh -c "$2""#;
 #[test]
 fn nodes_that_keep_their_logs_in_memory_on_another_host_are_reported() {
     let directory = TestDir::new();
-    let (ssh, hosts_file) = (
-        directory.fake_ssh("exec sh -c \"$2\""),
-        directory.path().join("hosts"),
-    );
+    let (ssh, hosts_file) =
+        (directory.fake_ssh("exec sh -c \"$2\""), directory.path().join("hosts"));
     let mounts = fs::read_to_string("/proc/self/mounts").expect("this is Linux");
     let is_memory = mounts.contains(" /dev/shm tmpfs ");
-    let hosts_line = format!(
-        "127.0.0.1 folder=/dev/shm program={}",
-        directory.link_program()
-    );
+    let hosts_line = format!("127.0.0.1 folder=/dev/shm program={}", directory.link_program());
     fs::write(&hosts_file, hosts_line).expect("the test directory is writable");
     let command_line = format!(
         "cluster --algorithm raft --warmup 0 --duration 1500ms --clients 1 --json --hosts {} --ssh {} --out {}",
@@ -650,9 +546,8 @@ fn many_nodes_start_on_one_host_and_exit_after_an_interrupt() {
         let files = cluster_dirs
             .flatten()
             .flat_map(|entry| fs::read_dir(entry.path()).into_iter().flatten());
-        let pid_files = files
-            .flatten()
-            .filter(|file| file.path().extension().is_some_and(|e| e == "pid"));
+        let pid_files =
+            files.flatten().filter(|file| file.path().extension().is_some_and(|e| e == "pid"));
         pid_files.count() == 7
     };
     super::block_until("seven nodes start", have_all_started);

@@ -74,11 +74,8 @@ printf 'Welcome\nLast login: never'
 exec sh -c "$2""#,
     );
     let (remote_dir, hosts_file) = (directory.path().join("far"), directory.path().join("hosts"));
-    let host_options = format!(
-        "folder={} program={}",
-        remote_dir.display(),
-        directory.link_program()
-    );
+    let host_options =
+        format!("folder={} program={}", remote_dir.display(), directory.link_program());
     let hosts_text = format!("127.0.0.1 ssh=a {host_options}\n127.0.0.1 ssh=b {host_options}\n");
     fs::write(&hosts_file, hosts_text).expect("the test directory is writable");
     let flags = format!(
@@ -94,10 +91,7 @@ exec sh -c "$2""#,
     let commands = fs::read_to_string(directory.path().join("commands")).expect("ssh was used");
     let generator_commands = commands.lines().filter(|line| line.contains(" load "));
     let machines: Vec<_> = generator_commands.map(|line| &line[..1]).collect();
-    assert!(
-        machines.len() == 2 && machines[0] != machines[1],
-        "{commands}"
-    );
+    assert!(machines.len() == 2 && machines[0] != machines[1], "{commands}");
     assert_eq!(fs::read_dir(&remote_dir).expect("it was made").count(), 0);
 }
 
@@ -114,24 +108,15 @@ fn the_simulator_runs_variants_as_rows() {
 #[test]
 fn a_study_writes_one_page_and_its_json() {
     let directory = TestDir::new();
-    let command_line = format!(
-        "study latency --duration 300ms --repeat 1 --json --out {}",
-        directory.path_str()
-    );
+    let command_line =
+        format!("study latency --duration 300ms --repeat 1 --json --out {}", directory.path_str());
     let output = xtask(&command_line.split_whitespace().collect::<Vec<_>>());
     let study: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
-    let runs = study["studies"][0]["report"]["runs"]
-        .as_array()
-        .expect("a list");
+    let runs = study["studies"][0]["report"]["runs"].as_array().expect("a list");
     assert_eq!(runs.len(), 8);
     // A busy machine may complete nothing in so short a run, which is a failure.
     let all_measured = runs.iter().all(|run| run["operations"].as_u64() > Some(0));
-    assert_eq!(
-        output.status.success(),
-        all_measured,
-        "{}",
-        text(&output.stderr)
-    );
+    assert_eq!(output.status.success(), all_measured, "{}", text(&output.stderr));
     assert!(study["conclusions"][0].is_string(), "{study}");
     for file in ["study.html", "study.json", "latency/report.json"] {
         assert!(directory.path().join(file).is_file(), "{file}");
@@ -154,10 +139,7 @@ fn assert_readmitted(flags: &str) {
     let mut output = run_cluster(2);
     for seconds in [10, 40] {
         let stderr = text(&output.stderr);
-        if ["never injected", "nothing was done"]
-            .iter()
-            .any(|phrase| stderr.contains(phrase))
-        {
+        if ["never injected", "nothing was done"].iter().any(|phrase| stderr.contains(phrase)) {
             output = run_cluster(seconds);
         }
     }
@@ -167,10 +149,7 @@ fn assert_readmitted(flags: &str) {
     assert_eq!(run["check"]["ok"], true, "{run}");
     let readmit_fault = run["faults"].as_array().and_then(|faults| faults.last());
     let detail = readmit_fault.and_then(|fault| fault["detail"].as_str());
-    assert!(
-        detail.is_some_and(|detail_text| detail_text.contains("node 1 votes again")),
-        "{run}"
-    );
+    assert!(detail.is_some_and(|detail_text| detail_text.contains("node 1 votes again")), "{run}");
 }
 
 #[test]

@@ -29,10 +29,7 @@ fn every_kind_of_node_passes_and_replays_in_another_process() {
     ] {
         let flags = format!("{flags} --seeds 6");
         for (first_run, second_run) in passing_runs(&flags).iter().zip(passing_runs(&flags)) {
-            assert!(
-                first_run["checks"][property].as_u64() > Some(0),
-                "{first_run}"
-            );
+            assert!(first_run["checks"][property].as_u64() > Some(0), "{first_run}");
             let digest = &first_run["whole_node"]["digest"];
             assert!(digest.is_string(), "{first_run}");
             if net_quic::simulation::Simulation::REPLAYS_EXACTLY {
@@ -75,11 +72,7 @@ fn a_large_state_is_overwritten_on_small_volumes() {
             "--algorithm {algorithm_args} --nodes 3 --faults enospc --seeds 1"
         ));
         for property in ["room_for_compaction", "starts_on_a_full_disk"] {
-            assert!(
-                runs[0]["checks"][property].as_u64() > Some(0),
-                "{}",
-                runs[0]
-            );
+            assert!(runs[0]["checks"][property].as_u64() > Some(0), "{}", runs[0]);
         }
     }
 }
@@ -91,10 +84,7 @@ fn a_trace_shows_the_faults_and_the_logs_of_the_nodes() {
     let output = xtask(&command_line.split_whitespace().collect::<Vec<_>>());
     let trace = text(&output.stdout);
     assert!(output.status.success(), "{trace}");
-    assert!(
-        trace.contains("fault: kill:") && trace.contains("INFO this node leads"),
-        "{trace}"
-    );
+    assert!(trace.contains("fault: kill:") && trace.contains("INFO this node leads"), "{trace}");
 }
 
 /// `.ci/planted` tries every bug. Seeds find these two quickly.
@@ -107,28 +97,20 @@ fn seeds_find_planted_bugs_of_the_node_and_of_sessions() {
         let output = xtask(&command_line.split_whitespace().collect::<Vec<_>>());
         let stderr = text(&output.stderr);
         assert_eq!(output.status.code(), Some(1), "{stderr}");
-        assert!(
-            stderr.contains(&format!("--whole-node --plant {bug}")),
-            "{stderr}"
-        );
+        assert!(stderr.contains(&format!("--whole-node --plant {bug}")), "{stderr}");
     }
 }
 
 #[test]
 fn machine_resource_limit_is_not_a_violation() {
-    for (setup, expected_status) in [
-        ("ulimit -Sn 16", 0),
-        ("ulimit -n 64", 2),
-        ("export TMPDIR=/nonexistent", 2),
-    ] {
+    for (setup, expected_status) in
+        [("ulimit -Sn 16", 0), ("ulimit -n 64", 2), ("export TMPDIR=/nonexistent", 2)]
+    {
         let flags =
             "--whole-node --algorithm raft --seeds 2 --nodes 5 --operations 10 --faults none";
         let mut shell = std::process::Command::new("sh");
         shell.args(["-c", &format!("{setup}; exec \"$0\" sim {flags}")]);
-        let output = shell
-            .arg(env!("CARGO_BIN_EXE_xtask"))
-            .output()
-            .expect("there is a shell");
+        let output = shell.arg(env!("CARGO_BIN_EXE_xtask")).output().expect("there is a shell");
         assert_eq!(output.status.code(), Some(expected_status), "{output:?}");
         assert!(!text(&output.stdout).contains("VIOLATED"), "{output:?}");
     }

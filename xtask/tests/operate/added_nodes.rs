@@ -11,10 +11,7 @@ fn transfer_leadership(directory: &TestDir, node: &str, extra_args: &[&str]) {
     let deadline = Instant::now() + TIMEOUT;
     let args = [&["members", "--lead", node], extra_args, &CONFIG_ARGS].concat();
     while !directory.run(&args).status.success() {
-        assert!(
-            Instant::now() < deadline,
-            "node {node} never led: {extra_args:?}"
-        );
+        assert!(Instant::now() < deadline, "node {node} never led: {extra_args:?}");
     }
 }
 
@@ -26,30 +23,15 @@ fn a_second_operator_adds_another_node_and_removes_none() {
     let address = cluster.add_node(&directory, 4);
     let second_dir = directory.0.join("second");
     fs::create_dir(&second_dir).unwrap();
-    for name in [
-        "ca.pem",
-        "ca.key",
-        "operator.pem",
-        "operator.key",
-        "node-1.toml",
-    ] {
+    for name in ["ca.pem", "ca.key", "operator.pem", "operator.key", "node-1.toml"] {
         fs::copy(cluster.dir.join(name), second_dir.join(name)).unwrap();
     }
     let add = |status, address: &str| {
-        let args = [
-            "members",
-            "--config",
-            "second/node-1.toml",
-            "--add",
-            address,
-        ];
+        let args = ["members", "--config", "second/node-1.toml", "--add", address];
         directory.expect_exit(status, &args)
     };
     let output = add(0, &free_addresses(1)[0].to_string());
-    assert!(
-        output.contains("node 5 belongs to all 3 groups"),
-        "{output}"
-    );
+    assert!(output.contains("node 5 belongs to all 3 groups"), "{output}");
     // A second node at one address could never be reached.
     let output = add(2, &address);
     assert!(output.contains("with `--remove 4`"), "{output}");
@@ -85,10 +67,8 @@ fn clients_find_an_added_node_at_its_new_address() {
     fs::write(&file, text.replace(&old_address, &new_address)).unwrap();
     let move_to = |status, node: u16, address: &str| {
         let move_arg = format!("{node}={address}");
-        directory.expect_exit(
-            status,
-            &[&["members", "--move", &move_arg], &CONFIG_ARGS[..]].concat(),
-        )
+        directory
+            .expect_exit(status, &[&["members", "--move", &move_arg], &CONFIG_ARGS[..]].concat())
     };
     // Another node's address, given by mistake, would cut clients off once node 4 leads. That node
     // may be down.
@@ -101,17 +81,11 @@ fn clients_find_an_added_node_at_its_new_address() {
     assert!(output.contains("node 2 is an initial member"), "{output}");
     // A node's address may be changed before the node starts.
     let output = move_to(0, 4, &new_address);
-    assert!(
-        output.contains(&format!("node 4 is at {new_address}")),
-        "{output}"
-    );
+    assert!(output.contains(&format!("node 4 is at {new_address}")), "{output}");
     cluster.start_node(4, Path::new(crate::program()));
     move_to(0, 4, &new_address);
     transfer_leadership(&directory, "4", &[]);
-    directory.expect_exit(
-        0,
-        &[&["kv", "greeting", "hello"], &CONFIG_ARGS[..]].concat(),
-    );
+    directory.expect_exit(0, &[&["kv", "greeting", "hello"], &CONFIG_ARGS[..]].concat());
 }
 
 /// The removed member's entry must stay in every configuration file.
@@ -132,10 +106,7 @@ fn initial_member_moves_to_the_address_of_a_removed_member() {
     cluster.send_sighup();
     cluster.start_node(2, Path::new(crate::program()));
     // This write needs both remaining nodes.
-    directory.expect_exit(
-        0,
-        &[&["kv", "greeting", "hello"], &CONFIG_ARGS[..]].concat(),
-    );
+    directory.expect_exit(0, &[&["kv", "greeting", "hello"], &CONFIG_ARGS[..]].concat());
     directory.expect_exit(0, &[&["inspect"], &CONFIG_ARGS[..]].concat());
 }
 
@@ -165,10 +136,8 @@ fn a_node_that_its_groups_have_not_readmitted_is_not_a_healthy_voter() {
         }
         assert!(Instant::now() < deadline, "{table}");
     }
-    let message = directory.expect_exit(
-        2,
-        &[&["members", "--promote", "3"], &CONFIG_ARGS[..]].concat(),
-    );
+    let message =
+        directory.expect_exit(2, &[&["members", "--promote", "3"], &CONFIG_ARGS[..]].concat());
     assert!(message.contains("repeat `node --rejoin`"), "{message}");
 }
 
@@ -215,20 +184,11 @@ fn the_only_initial_member_rejoins() {
         let new_config = fs::read_to_string(&file).unwrap();
         fs::write(&file, &old_config).unwrap();
         cluster.send_sighup();
-        cluster.wait_for_log(
-            1,
-            &format!("change of node 2 ({address_2}), 3 ({address_3})"),
-        );
+        cluster.wait_for_log(1, &format!("change of node 2 ({address_2}), 3 ({address_3})"));
         cluster.stop_node(1);
         let output = directory.expect_exit(2, &check_args);
-        let (_, unlisted_nodes) = output
-            .split_once("a [[peer]] with the address of each")
-            .unwrap();
-        assert_eq!(
-            unlisted_nodes.trim(),
-            "of these: node 2, node 3",
-            "{output}"
-        );
+        let (_, unlisted_nodes) = output.split_once("a [[peer]] with the address of each").unwrap();
+        assert_eq!(unlisted_nodes.trim(), "of these: node 2, node 3", "{output}");
         let is_rejoin_line =
             |line: &&str| line.starts_with("joins = ") || line.starts_with("disk = ");
         let mut lines: Vec<_> = output.split('`').filter(is_rejoin_line).collect();
@@ -283,10 +243,7 @@ fn a_rejected_add_leaves_no_files() {
         assert!(!cluster.dir.join(name).exists(), "{name} is left");
     }
     fs::remove_dir(&blocking_dir).unwrap();
-    assert!(
-        add(0, &address).starts_with("node 4 belongs"),
-        "the number is free"
-    );
+    assert!(add(0, &address).starts_with("node 4 belongs"), "the number is free");
 }
 
 /// External clients reach the node only by its host name, while its own file has only the listen
@@ -298,10 +255,7 @@ fn a_node_that_rejoins_keeps_the_address_that_its_group_knows() {
     let address = cluster.add_node(&directory, 4);
     let host_name = address.replace("127.0.0.1", "localhost");
     let move_arg = format!("4={host_name}");
-    directory.expect_exit(
-        0,
-        &[&["members", "--move", &move_arg], &CONFIG_ARGS[..]].concat(),
-    );
+    directory.expect_exit(0, &[&["members", "--move", &move_arg], &CONFIG_ARGS[..]].concat());
     cluster.kill_node(4);
     fs::remove_dir_all(cluster.dir.join("data-4")).unwrap();
     cluster.rejoin_node(4);

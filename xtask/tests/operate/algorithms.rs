@@ -47,16 +47,12 @@ const CASES_WHILE_STOPPED: &[CommandCase] = &[
 
 fn check_all_commands(cluster_kind: &str) {
     let (directory, addresses) = (TestDir::new(cluster_kind), free_addresses(2));
-    let (own_address, spare_address) = (
-        join_addresses(&addresses[..1]),
-        join_addresses(&addresses[1..]),
-    );
+    let (own_address, spare_address) =
+        (join_addresses(&addresses[..1]), join_addresses(&addresses[1..]));
     let includes_kind = |kinds: &str| kinds.split(' ').any(|candidate| candidate == cluster_kind);
     let check_case = |(command, rejections): &CommandCase| {
         let command = command.replace("CONFIG", "--config old/node-1.toml");
-        let command = command
-            .replace("OWN", &own_address)
-            .replace("SPARE", &spare_address);
+        let command = command.replace("OWN", &own_address).replace("SPARE", &spare_address);
         let rejection = rejections.iter().find(|(kinds, _)| includes_kind(kinds));
         let (status, expected_reason) = rejection.map_or((0, ""), |(_, reason)| (2, reason));
         let output = directory.expect_exit(status, &command.split(' ').collect::<Vec<_>>());
@@ -68,10 +64,8 @@ fn check_all_commands(cluster_kind: &str) {
     };
     directory.expect_exit(0, &["init", "old", "--at", &own_address, flag, value]);
     let mut cluster = Cluster::start(directory.0.join("old"), addresses[..1].to_vec());
-    let (inspect_args, deadline) = (
-        ["inspect", "--config", "old/node-1.toml"],
-        Instant::now() + TIMEOUT,
-    );
+    let (inspect_args, deadline) =
+        (["inspect", "--config", "old/node-1.toml"], Instant::now() + TIMEOUT);
     while !directory.run(&inspect_args).status.success() {
         assert!(Instant::now() < deadline, "the node does not start");
     }
@@ -89,10 +83,7 @@ fn check_all_commands(cluster_kind: &str) {
             fs::remove_file(file).unwrap();
         }
     }
-    for command in [
-        &["wal", "old/data-1"][..],
-        &["node", "--config", "old/node-1.toml"],
-    ] {
+    for command in [&["wal", "old/data-1"][..], &["node", "--config", "old/node-1.toml"]] {
         let error = String::from_utf8(directory.run(command).stderr).unwrap();
         assert_eq!(
             error.contains("rejoin"),
@@ -120,10 +111,8 @@ fn no_command_creates_more_members_than_a_group_can_have() {
     let (too_many_addresses, most_allowed_addresses) =
         (addresses.join(","), addresses[..64].join(","));
     for command in [&["init"][..], &["recover", "data", "--into"]] {
-        let error = directory.expect_exit(
-            2,
-            &[command, &["new", "--at", &too_many_addresses]].concat(),
-        );
+        let error =
+            directory.expect_exit(2, &[command, &["new", "--at", &too_many_addresses]].concat());
         assert!(error.contains("at most 64"), "{error}");
         assert_eq!(directory.count_with_prefix("new"), 0);
     }
@@ -135,11 +124,7 @@ fn no_command_creates_more_members_than_a_group_can_have() {
 async fn a_node_without_peers_rejects_a_write_definitely() {
     for (algorithm, config_line, write) in [
         ("paxos", "", kv::put(b"key", b"value")),
-        (
-            "twophase",
-            "shards = 2",
-            kv::encode(&super::shards::payment()),
-        ),
+        ("twophase", "shards = 2", kv::encode(&super::shards::payment())),
     ] {
         let directory = TestDir::new(&format!("isolated-{algorithm}"));
         let mut cluster = Cluster::bootstrap_with(&directory, algorithm, config_line);
@@ -149,9 +134,8 @@ async fn a_node_without_peers_rejects_a_write_definitely() {
             loop {
                 sequence += 1;
                 let timeout = Duration::from_millis(1_500);
-                let result = client
-                    .call(ClientId(1), Sequence(sequence), write.clone(), timeout)
-                    .await;
+                let result =
+                    client.call(ClientId(1), Sequence(sequence), write.clone(), timeout).await;
                 let execution_outcome = match result {
                     Ok(Answer::Done(_)) => Some(true),
                     Ok(Answer::Refused(Refusal::NotLeader(None)))

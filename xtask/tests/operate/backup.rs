@@ -64,21 +64,14 @@ async fn check_backup_and_restore(algorithm: &str, other_algorithm: &str) {
     bytes[middle] ^= 1;
     fs::write(directory.0.join("rotten.backup"), bytes).unwrap();
     let output = directory.expect_exit(1, &["backup", "--verify", "rotten.backup"]);
-    assert!(
-        output.contains("rotten.backup is damaged at byte"),
-        "{output}"
-    );
+    assert!(output.contains("rotten.backup is damaged at byte"), "{output}");
     let address_list = join_addresses(&free_addresses(1));
-    let output = directory.expect_exit(
-        2,
-        &["restore", "rotten.backup", "rotten", "--at", &address_list],
-    );
+    let output =
+        directory.expect_exit(2, &["restore", "rotten.backup", "rotten", "--at", &address_list]);
     assert!(output.contains("take an older backup") && !directory.0.join("rotten").exists());
 
-    let (verified_backup, cancel_flag) = (
-        Backup::verify(&directory.0.join("state.backup")),
-        true.into(),
-    );
+    let (verified_backup, cancel_flag) =
+        (Backup::verify(&directory.0.join("state.backup")), true.into());
     let destination = directory.0.join("stopped");
     let options = RecoveryOptions::default().with_cancellation(&cancel_flag);
     let restore_result = recovery::create_cluster::<Raft>(
@@ -88,23 +81,14 @@ async fn check_backup_and_restore(algorithm: &str, other_algorithm: &str) {
         options,
     );
     assert!(matches!(restore_result, Err(RecoveryError::Stopped)));
-    assert_eq!(
-        directory.count_with_prefix("stopped"),
-        0,
-        "a copy of the data is left"
-    );
+    assert_eq!(directory.count_with_prefix("stopped"), 0, "a copy of the data is left");
 
     let mut key_counts = Vec::new();
-    for (node_count, target_algorithm) in [
-        (1, algorithm),
-        (3, algorithm),
-        (5, algorithm),
-        (3, other_algorithm),
-    ] {
-        let (cluster_dir, addresses) = (
-            format!("new-{node_count}-{target_algorithm}/"),
-            free_addresses(node_count),
-        );
+    for (node_count, target_algorithm) in
+        [(1, algorithm), (3, algorithm), (5, algorithm), (3, other_algorithm)]
+    {
+        let (cluster_dir, addresses) =
+            (format!("new-{node_count}-{target_algorithm}/"), free_addresses(node_count));
         let address_list = join_addresses(&addresses);
         let args = [
             "restore",
@@ -132,16 +116,9 @@ async fn check_backup_and_restore(algorithm: &str, other_algorithm: &str) {
         let old_client = old_cluster.client("client");
         old_client.set_address(consensus_core::NodeId(1), new_cluster.addresses[0]);
         let response = old_client.inspect(consensus_core::NodeId(1), TIMEOUT);
-        assert!(
-            response.await.is_err(),
-            "the old cluster speaks to the new one"
-        );
+        assert!(response.await.is_err(), "the old cluster speaks to the new one");
     }
-    assert!(
-        key_counts
-            .iter()
-            .all(|count| *count == key_counts[0] && *count <= total_writes)
-    );
+    assert!(key_counts.iter().all(|count| *count == key_counts[0] && *count <= total_writes));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -185,10 +162,7 @@ fn an_interrupted_backup_leaves_no_copy_of_the_data() {
     let directory = TestDir::new("backup-interrupted");
     let cluster = Cluster::bootstrap(&directory, "raft");
     let config_args = ["--config", "old/node-1.toml"];
-    directory.expect_exit(
-        0,
-        &[&["kv", "greeting", "hello"], &config_args[..]].concat(),
-    );
+    directory.expect_exit(0, &[&["kv", "greeting", "hello"], &config_args[..]].concat());
     let interrupt_and_check = |mut backup_process: Child, signal: Signal| {
         kill_process(Pid::from_child(&backup_process), signal).unwrap();
         assert_eq!(backup_process.wait().unwrap().code(), Some(130));
@@ -204,10 +178,7 @@ fn an_interrupted_backup_leaves_no_copy_of_the_data() {
     interrupt_and_check(backup_process, signal);
     // Ignore SIGHUP, as `nohup` does.
     let backup_process = spawn_slow_backup(&directory, "trap '' HUP; ");
-    assert!(
-        ignores_hangup(&backup_process),
-        "it would end with its terminal"
-    );
+    assert!(ignores_hangup(&backup_process), "it would end with its terminal");
     interrupt_and_check(backup_process, Signal::INT);
     drop(cluster);
 }
@@ -232,16 +203,7 @@ fn a_backup_moves_to_another_node_when_its_source_dies() {
     // Three chunks of at most 1 MiB, so that the copy can be interrupted.
     let value = "x".repeat(110_000);
     for key in 0..20 {
-        directory.expect_exit(
-            0,
-            &[
-                "kv",
-                &key.to_string(),
-                &value,
-                "--config",
-                "old/node-1.toml",
-            ],
-        );
+        directory.expect_exit(0, &["kv", &key.to_string(), &value, "--config", "old/node-1.toml"]);
     }
     let command_line = "backup state.backup --per-second 1MiB --config old/node-1.toml";
     let backup_process = Command::new(crate::program())

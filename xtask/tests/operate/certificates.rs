@@ -61,10 +61,7 @@ fn replaced_key_is_rejected_and_new_key_is_accepted() {
     cluster.send_sighup();
     let deadline = Instant::now() + TIMEOUT;
     while !directory.run(&kv_args).status.success() {
-        assert!(
-            Instant::now() < deadline,
-            "the node does not use its new key"
-        );
+        assert!(Instant::now() < deadline, "the node does not use its new key");
     }
     let output = directory.expect_exit(2, &["certs", "old", "--replace", "node-9"]);
     assert!(output.contains("no certificate"), "{output}");
@@ -132,10 +129,7 @@ fn an_authority_is_replaced_while_the_cluster_runs() {
     }
     let deadline = Instant::now() + TIMEOUT;
     while directory.run(&old_certificate_args).status.success() {
-        assert!(
-            Instant::now() < deadline,
-            "the old authority is still trusted"
-        );
+        assert!(Instant::now() < deadline, "the old authority is still trusted");
     }
 }
 
@@ -172,10 +166,7 @@ fn authority_is_replaced_again_if_its_key_leaks_during_rotation() {
     let leaked_ca_key = read_ca_key();
     // The operator believes that the command was interrupted.
     let message = run_certs(&replace_args);
-    assert!(
-        message.contains("resuming") && message.contains("delete new/ca.key"),
-        "{message}"
-    );
+    assert!(message.contains("resuming") && message.contains("delete new/ca.key"), "{message}");
     assert_eq!(read_ca_key(), leaked_ca_key);
     // A copy of the directory may have lost its access rights.
     let set_key_mode = |mode| {
@@ -184,10 +175,7 @@ fn authority_is_replaced_again_if_its_key_leaks_during_rotation() {
     };
     set_key_mode(0o644);
     let message = directory.expect_exit(2, &[&["certs", "new"], &replace_args[..]].concat());
-    assert!(
-        message.contains("chmod 600") && message.contains("delete new/ca.key"),
-        "{message}"
-    );
+    assert!(message.contains("chmod 600") && message.contains("delete new/ca.key"), "{message}");
     assert_eq!(read_ca_key(), leaked_ca_key);
     set_key_mode(0o600);
 
@@ -195,21 +183,12 @@ fn authority_is_replaced_again_if_its_key_leaks_during_rotation() {
     let read_trusted_cas = || fs::read_to_string(directory.0.join("new/ca.pem")).unwrap();
     let original_trusted_cas = read_trusted_cas();
     let message = directory.expect_exit(2, &[&["certs", "new"], &replace_args[..]].concat());
-    assert!(
-        message.contains("new --renew`") && message.contains("delete new/ca.key"),
-        "{message}"
-    );
-    assert_eq!(
-        (read_ca_key(), read_trusted_cas()),
-        (leaked_ca_key.clone(), original_trusted_cas)
-    );
+    assert!(message.contains("new --renew`") && message.contains("delete new/ca.key"), "{message}");
+    assert_eq!((read_ca_key(), read_trusted_cas()), (leaked_ca_key.clone(), original_trusted_cas));
 
     fs::remove_file(directory.0.join("new/ca.key")).unwrap();
     let message = run_certs(&replace_args);
-    assert!(
-        message.contains("copied it before") && !message.contains("resuming"),
-        "{message}"
-    );
+    assert!(message.contains("copied it before") && !message.contains("resuming"), "{message}");
     assert_ne!(read_ca_key(), leaked_ca_key);
     run_certs(&["--renew"]);
     run_certs(&["--drop-old-ca"]);
@@ -223,12 +202,9 @@ fn commands_that_change_certificates_wait_for_each_other() {
     let directory = TestDir::new("certs-locked");
     directory.expect_exit(0, &["certs", "new", "--nodes", "1"]);
     let lock = File::open(directory.0.join("new")).unwrap();
-    for args in [
-        &["--replace", "client"][..],
-        &["--replace", "ca"],
-        &["--renew"],
-        &["--drop-old-ca"],
-    ] {
+    for args in
+        [&["--replace", "client"][..], &["--replace", "ca"], &["--renew"], &["--drop-old-ca"]]
+    {
         lock.lock().unwrap();
         let mut command = Command::new(crate::program());
         let command = command.args(["certs", "new"]).args(args);
@@ -238,11 +214,7 @@ fn commands_that_change_certificates_wait_for_each_other() {
         let is_waiting =
             |line: &str| line.contains("->") && line.split(' ').any(|word| word == pid);
         let deadline = Instant::now() + TIMEOUT;
-        while !fs::read_to_string("/proc/locks")
-            .unwrap()
-            .lines()
-            .any(is_waiting)
-        {
+        while !fs::read_to_string("/proc/locks").unwrap().lines().any(is_waiting) {
             assert!(Instant::now() < deadline, "{args:?} is not seen to wait");
             let exit_status = child.try_wait().unwrap();
             assert!(exit_status.is_none(), "{args:?} has not waited");
@@ -268,10 +240,7 @@ fn the_old_authority_stays_for_a_certificate_whose_key_is_elsewhere() {
     assert!(message.contains("node-2.pem is not renewed"), "{message}");
     let drop_old_ca_args = ["certs", "new", "--drop-old-ca"];
     let message = directory.expect_exit(2, &drop_old_ca_args);
-    assert!(
-        message.contains("node-2.pem") && message.contains("copy its key here"),
-        "{message}"
-    );
+    assert!(message.contains("node-2.pem") && message.contains("copy its key here"), "{message}");
 
     // The certificate is unreadable: it is damaged, or a symlink to a disk that is not mounted.
     let certificate_file = directory.0.join("new/node-2.pem");
@@ -280,10 +249,7 @@ fn the_old_authority_stays_for_a_certificate_whose_key_is_elsewhere() {
     lines.remove(3);
     fs::write(&certificate_file, lines.join("\n")).unwrap();
     let message = directory.expect_exit(2, &drop_old_ca_args);
-    assert!(
-        message.contains("node-2.pem") && message.contains("damaged"),
-        "{message}"
-    );
+    assert!(message.contains("node-2.pem") && message.contains("damaged"), "{message}");
     fs::remove_file(&certificate_file).unwrap();
     symlink("unmounted/node-2.pem", &certificate_file).unwrap();
     let message = directory.expect_exit(2, &drop_old_ca_args);
@@ -321,20 +287,14 @@ fn certs_renew_skips_foreign_files_and_reports_an_invalid_one() {
     fs::write(file("web.pem"), FOREIGN_CERTIFICATE).unwrap();
     fs::write(file("web.key"), "its own").unwrap();
     // Windows exports certificates in this form.
-    let body: String = FOREIGN_CERTIFICATE
-        .lines()
-        .filter(|line| !line.starts_with('-'))
-        .collect();
+    let body: String = FOREIGN_CERTIFICATE.lines().filter(|line| !line.starts_with('-')).collect();
     let der = BASE64_STANDARD.decode(body).unwrap();
     fs::write(file("der.pem"), der).unwrap();
     fs::write(file("der.key"), "its own").unwrap();
     renew_expecting(0);
     let [saved_ca, current_ca] = ["ca-old.pem", "ca.pem"].map(|name| fs::read(file(name)).unwrap());
     assert_eq!(saved_ca, current_ca);
-    assert_eq!(
-        fs::read_to_string(file("web.pem")).unwrap(),
-        FOREIGN_CERTIFICATE
-    );
+    assert_eq!(fs::read_to_string(file("web.pem")).unwrap(), FOREIGN_CERTIFICATE);
     directory.expect_exit(0, &["certs", "new", "--drop-old-ca"]);
 
     fs::write(file("client.pem"), "").unwrap();
@@ -345,10 +305,7 @@ fn certs_renew_skips_foreign_files_and_reports_an_invalid_one() {
 #[test]
 fn a_revoked_certificate_fails_the_check_and_the_start() {
     let directory = TestDir::new("own-revoked");
-    directory.expect_exit(
-        0,
-        &["found", "old", "--at", &join_addresses(&free_addresses(1))],
-    );
+    directory.expect_exit(0, &["found", "old", "--at", &join_addresses(&free_addresses(1))]);
     let files = ["pem", "key"].map(|extension| directory.0.join(format!("old/node-1.{extension}")));
     let leaked_contents = files.each_ref().map(|file| fs::read(file).unwrap());
     directory.expect_exit(0, &["certs", "old", "--replace", "node-1"]);

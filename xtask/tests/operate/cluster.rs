@@ -126,11 +126,7 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// The nodes of a directory from `found`, `restore` or `recover`, none of which runs.
     pub(crate) const fn stopped(dir: PathBuf, addresses: Vec<SocketAddr>) -> Self {
-        Self {
-            dir,
-            addresses,
-            children: BTreeMap::new(),
-        }
+        Self { dir, addresses, children: BTreeMap::new() }
     }
 
     /// Starts the nodes of such a directory.
@@ -146,17 +142,8 @@ impl Cluster {
     pub(crate) fn bootstrap(directory: &TestDir, algorithm: &str) -> Self {
         let addresses = free_addresses(3);
         let address_list = join_addresses(&addresses);
-        directory.expect_exit(
-            0,
-            &[
-                "found",
-                "old",
-                "--at",
-                &address_list,
-                "--algorithm",
-                algorithm,
-            ],
-        );
+        directory
+            .expect_exit(0, &["found", "old", "--at", &address_list, "--algorithm", algorithm]);
         Self::start(directory.0.join("old"), addresses)
     }
 
@@ -169,17 +156,8 @@ impl Cluster {
     pub(crate) fn bootstrap_with(directory: &TestDir, algorithm: &str, config_line: &str) -> Self {
         let addresses = free_addresses(3);
         let address_list = join_addresses(&addresses);
-        directory.expect_exit(
-            0,
-            &[
-                "found",
-                "old",
-                "--at",
-                &address_list,
-                "--algorithm",
-                algorithm,
-            ],
-        );
+        directory
+            .expect_exit(0, &["found", "old", "--at", &address_list, "--algorithm", algorithm]);
         let dir = directory.0.join("old");
         for node in 1..=3 {
             let file = dir.join(format!("node-{node}.toml"));
@@ -197,10 +175,7 @@ impl Cluster {
         };
         let (address, node_arg) = (free_addresses(1)[0].to_string(), node.to_string());
         let output = run_members(&["--add", &address]);
-        assert!(
-            output.starts_with(&format!("node {node_arg} belongs")),
-            "{output}"
-        );
+        assert!(output.starts_with(&format!("node {node_arg} belongs")), "{output}");
         self.start_node(node, Path::new(crate::program()));
         run_members(&["--promote", &node_arg]);
         address
@@ -219,11 +194,7 @@ impl Cluster {
     pub(crate) fn wait_for_log(&self, node: u16, text: &str) -> String {
         block_retrying(TIMEOUT, || {
             let log = fs::read_to_string(self.log_path(node)).unwrap();
-            if log.contains(text) {
-                Ok(log)
-            } else {
-                Err(log)
-            }
+            if log.contains(text) { Ok(log) } else { Err(log) }
         })
     }
 
@@ -376,9 +347,7 @@ pub(crate) async fn wait_for_all_nodes(
     for node in cluster.children.keys() {
         let attempt = async || match inspect(&operator, *node).await {
             Some(status) if condition(&status) => Ok(()),
-            status => Err(format!(
-                "node {node} never {condition_description}: {status:?}"
-            )),
+            status => Err(format!("node {node} never {condition_description}: {status:?}")),
         };
         retry(TIMEOUT, attempt).await;
     }
@@ -410,10 +379,7 @@ impl Load {
     /// Starts a load whose keys have the prefix `prefix`.
     pub(crate) fn with_key_prefix(client: Client, prefix: &'static str) -> Self {
         Self::with_requests(client, move |write_index| {
-            kv::put(
-                format!("{prefix}-{write_index}").as_bytes(),
-                &write_index.to_le_bytes(),
-            )
+            kv::put(format!("{prefix}-{write_index}").as_bytes(), &write_index.to_le_bytes())
         })
     }
 
@@ -432,11 +398,7 @@ impl Load {
                 task_write_count.fetch_add(1, SeqCst);
             }
         });
-        Self {
-            write_count,
-            stop_flag,
-            task,
-        }
+        Self { write_count, stop_flag, task }
     }
 
     /// Waits for `count` further writes.
@@ -474,10 +436,7 @@ pub(crate) async fn verify_keys_with_prefix(client: &Client, prefix: &str, min_c
     loop {
         let (version, value) = get(client, &format!("{prefix}-{key_count}")).await;
         if version == 0 {
-            assert!(
-                key_count >= min_count,
-                "{key_count} of {min_count} keys are there"
-            );
+            assert!(key_count >= min_count, "{key_count} of {min_count} keys are there");
             return key_count;
         }
         assert_eq!(value[..], u64::to_le_bytes(key_count));

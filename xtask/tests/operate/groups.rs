@@ -50,19 +50,10 @@ async fn all_groups_are_backed_up_and_restored_together() {
     let mut old_cluster = Cluster::bootstrap_groups(&directory, 3);
     let client = old_cluster.client("client");
     call(&client.group(GROUPS[1]), CLIENT_ID, 0, None).await;
-    let first_result = call(
-        &client.group(GROUPS[1]),
-        CLIENT_ID,
-        1,
-        non_idempotent_operation(),
-    )
-    .await;
+    let first_result =
+        call(&client.group(GROUPS[1]), CLIENT_ID, 1, non_idempotent_operation()).await;
     for key in ["a", "b", "c", "d"] {
-        run(
-            &directory,
-            0,
-            &format!("kv {key} {key} --config old/node-1.toml"),
-        );
+        run(&directory, 0, &format!("kv {key} {key} --config old/node-1.toml"));
     }
     // The file names the groups, so a node may be down.
     old_cluster.kill_node(3);
@@ -92,13 +83,7 @@ async fn all_groups_are_backed_up_and_restored_together() {
             write_keys(&client, group, 3).await;
         }
         assert_eq!(
-            call(
-                &client.group(GROUPS[1]),
-                CLIENT_ID,
-                1,
-                non_idempotent_operation()
-            )
-            .await,
+            call(&client.group(GROUPS[1]), CLIENT_ID, 1, non_idempotent_operation()).await,
             first_result
         );
         // Every key is routed to the same group as before.
@@ -119,9 +104,7 @@ async fn a_partial_backup_of_groups_never_looks_complete() {
 
     let command_line = "backup all --per-second 1 --config old/node-1.toml";
     let mut command = Command::new(crate::program());
-    let command = command
-        .args(command_line.split(' '))
-        .current_dir(&directory.0);
+    let command = command.args(command_line.split(' ')).current_dir(&directory.0);
     let mut backup_process = command.spawn().unwrap();
     // The first group is complete, and the rate limit holds up the others.
     let partial_file = directory.0.join("all.part");
@@ -130,26 +113,15 @@ async fn a_partial_backup_of_groups_never_looks_complete() {
     });
     kill_process(Pid::from_child(&backup_process), Signal::KILL).unwrap();
     backup_process.wait().unwrap();
-    assert_eq!(
-        fs::read(&file).unwrap(),
-        intact_bytes,
-        "the older backup is kept"
-    );
+    assert_eq!(fs::read(&file).unwrap(), intact_bytes, "the older backup is kept");
     run(&directory, 1, "backup --verify all.part");
     let address_list = join_addresses(&free_addresses(1));
-    run(
-        &directory,
-        2,
-        &format!("restore all.part new --at {address_list}"),
-    );
+    run(&directory, 2, &format!("restore all.part new --at {address_list}"));
     assert_eq!(directory.count_with_prefix("new"), 0);
 
     let is_damaged = |bytes: &[u8]| {
         fs::write(&copy, bytes).unwrap();
-        matches!(
-            GroupsBackup::verify(&copy),
-            Err(SnapshotError::Damaged { .. })
-        )
+        matches!(GroupsBackup::verify(&copy), Err(SnapshotError::Damaged { .. }))
     };
     for offset in 0..intact_bytes.len() {
         let mut corrupted_bytes = intact_bytes.clone();
@@ -178,19 +150,11 @@ async fn each_group_is_recovered_from_its_own_best_survivor() {
     let mut write_counts = [0; 3];
     write_counts[0] = write_keys(&client, GROUPS[0], 10).await;
     // Group 1 has a snapshot on node 1.
-    run(
-        &directory,
-        0,
-        "backup first --group 1 --node 1 --config old/node-1.toml",
-    );
+    run(&directory, 0, "backup first --group 1 --node 1 --config old/node-1.toml");
     // Group 2 is written without node 2, and group 3 without node 1.
     old_cluster.stop_node(2);
     write_counts[1] = write_keys(&client, GROUPS[1], 20).await;
-    run(
-        &directory,
-        0,
-        "members --remove 2 --group 2 --config old/node-1.toml",
-    );
+    run(&directory, 0, "members --remove 2 --group 2 --config old/node-1.toml");
     old_cluster.start_node(2, program);
     old_cluster.stop_node(1);
     write_counts[2] = write_keys(&client, GROUPS[2], 30).await;
@@ -202,23 +166,14 @@ async fn each_group_is_recovered_from_its_own_best_survivor() {
     assert!(output.contains("group 2: best: old/data-1:"), "{output}");
     assert!(output.contains("group 3: best: old/data-2:"), "{output}");
     let addresses = free_addresses(3);
-    let recover_args = format!(
-        "{recover_command} --into new --at {}",
-        join_addresses(&addresses)
-    );
+    let recover_args = format!("{recover_command} --into new --at {}", join_addresses(&addresses));
     let error = run(&directory, 2, &recover_args);
-    assert!(
-        error.contains("--accept-loss") && directory.count_with_prefix("new") == 0,
-        "{error}"
-    );
+    assert!(error.contains("--accept-loss") && directory.count_with_prefix("new") == 0, "{error}");
     run(&directory, 0, &format!("{recover_args} --accept-loss"));
     let new_cluster = Cluster::start(directory.0.join("new"), addresses);
     let client = new_cluster.client("client");
     for (group, write_count) in GROUPS.into_iter().zip(write_counts) {
-        assert_eq!(
-            verify_keys(&client.group(group), write_count).await,
-            write_count
-        );
+        assert_eq!(verify_keys(&client.group(group), write_count).await, write_count);
         write_keys(&client, group, 3).await;
     }
 
@@ -235,10 +190,7 @@ async fn each_group_is_recovered_from_its_own_best_survivor() {
     flip_bit(&snapshot, 40);
     damage_log(&data_dir, |_| 0);
     let output = run(&directory, 0, recover_command);
-    assert!(
-        output.contains("old/data-1 counts only where it is intact"),
-        "{output}"
-    );
+    assert!(output.contains("old/data-1 counts only where it is intact"), "{output}");
     let error = run(&directory, 2, "recover old/data-1");
     assert!(error.contains("intact state of group 2"), "{error}");
 }
@@ -256,9 +208,8 @@ impl Service {
         for node in 1..=node_count {
             let settings = cluster.host_settings(NodeId(node)).unwrap();
             let host = cluster.start_host(settings).await.unwrap();
-            for (group, members) in placement
-                .iter()
-                .filter(|(_, initial_members)| initial_members.contains(&node))
+            for (group, members) in
+                placement.iter().filter(|(_, initial_members)| initial_members.contains(&node))
             {
                 let members = members.iter().copied().map(NodeId);
                 let settings = ReplicaSettings::new(GroupId(*group), members);
@@ -268,10 +219,7 @@ impl Service {
             }
             hosts.push(host);
         }
-        Self {
-            hosts,
-            _replicas: replicas,
-        }
+        Self { hosts, _replicas: replicas }
     }
 
     async fn shutdown(self) {
@@ -291,20 +239,13 @@ async fn the_groups_of_a_service_are_found_on_all_of_its_nodes() {
     let mut service = Service::start(&cluster, 3, &placement).await;
     let mut write_counts = Vec::new();
     for (group, _) in placement {
-        let write_count = write_keys(
-            &cluster.client().unwrap(),
-            GroupId(group),
-            3 + u64::from(group),
-        )
-        .await;
+        let write_count =
+            write_keys(&cluster.client().unwrap(), GroupId(group), 3 + u64::from(group)).await;
         write_counts.push((GroupId(group), write_count));
     }
     service.hosts[1].remove(GroupId(5)).await.unwrap();
     write_counts.remove(1);
-    let backup_command = format!(
-        "backup all --cluster old --at {}",
-        join_addresses(&addresses)
-    );
+    let backup_command = format!("backup all --cluster old --at {}", join_addresses(&addresses));
     run(&directory, 0, &backup_command);
     let assert_holds_all_keys = async |name: &str, addresses: &[SocketAddr]| {
         let new_cluster = ClusterDir::open_or_create(&directory.0.join(name), addresses).unwrap();
@@ -322,48 +263,22 @@ async fn the_groups_of_a_service_are_found_on_all_of_its_nodes() {
     let output = run(
         &directory,
         0,
-        &format!(
-            "restore all restored --at {}",
-            join_addresses(&new_addresses)
-        ),
+        &format!("restore all restored --at {}", join_addresses(&new_addresses)),
     );
-    assert!(
-        output.contains("start its nodes with your program"),
-        "{output}"
-    );
+    assert!(output.contains("start its nodes with your program"), "{output}");
     assert_holds_all_keys("restored", &new_addresses).await;
 
     // Only node 3 knows of group 9.
     service.hosts.pop().unwrap().shutdown().await;
     let error = run(&directory, 2, &backup_command);
-    assert!(
-        error.contains("node 3 did not list") && error.contains("--nodes-down"),
-        "{error}"
-    );
+    assert!(error.contains("node 3 did not list") && error.contains("--nodes-down"), "{error}");
     let (file, mut options) = (directory.0.join("all"), BackupOptions::default());
     (options.nodes_down_max, options.patience) = (1, Duration::from_secs(10));
     options.required_groups = [GroupId(9)].into();
-    let result = cluster
-        .operator()
-        .unwrap()
-        .backup_groups(&file, &options)
-        .await;
-    assert!(
-        matches!(
-            result,
-            Err(BackupError::Group {
-                group: GroupId(9),
-                ..
-            })
-        ),
-        "{result:?}"
-    );
+    let result = cluster.operator().unwrap().backup_groups(&file, &options).await;
+    assert!(matches!(result, Err(BackupError::Group { group: GroupId(9), .. })), "{result:?}");
     assert_eq!(GroupsBackup::verify(&file).unwrap().groups().len(), 3);
-    assert_eq!(
-        directory.count_with_prefix("all"),
-        1,
-        "a partial file is left"
-    );
+    assert_eq!(directory.count_with_prefix("all"), 1, "a partial file is left");
 
     service.shutdown().await;
     let read_survivor =

@@ -24,9 +24,7 @@ impl Pod {
             Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operating/kubernetes.yaml");
         let manifest = fs::read_to_string(manifest).unwrap();
         let mut scripts = manifest.split("            - |\n").skip(1).map(|rest| {
-            let lines = rest
-                .lines()
-                .map_while(|line| line.strip_prefix("              "));
+            let lines = rest.lines().map_while(|line| line.strip_prefix("              "));
             let script = lines.collect::<Vec<_>>().join("\n");
             let volume = |name: &str| directory.0.join(name).display().to_string();
             script
@@ -36,11 +34,7 @@ impl Pod {
         let (init_script, main_script) = (scripts.next().unwrap(), scripts.next().unwrap());
         assert!(scripts.next().is_none());
         fs::create_dir(directory.0.join("data")).unwrap();
-        Self {
-            directory,
-            init_script,
-            main_script,
-        }
+        Self { directory, init_script, main_script }
     }
 
     /// The shell that runs a script with `program` in place of `consensus-node`.
@@ -97,10 +91,7 @@ fn a_pod_tries_to_rejoin_until_the_group_has_readmitted_it() {
         let output = pod.run(&pod.main_script, xtask);
         let stderr = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(2), "{stderr}");
-        assert!(
-            stderr.contains("only other nodes can readmit node 1"),
-            "{stderr}"
-        );
+        assert!(stderr.contains("only other nodes can readmit node 1"), "{stderr}");
         run_init_script();
     }
     // The operator gives up, and the node starts on its disk.
@@ -108,29 +99,19 @@ fn a_pod_tries_to_rejoin_until_the_group_has_readmitted_it() {
     run_init_script();
     assert_eq!(pod.container_command(), "node --config node.toml\n");
     fs::write(path_of("data/rejoin"), "").unwrap();
-    assert_eq!(
-        pod.container_command(),
-        "node --config node.toml --rejoin operator\n"
-    );
+    assert_eq!(pod.container_command(), "node --config node.toml --rejoin operator\n");
     // The configuration that a node writes once it is readmitted.
     let simulate_readmission = |disk: &str| {
         let text = fs::read_to_string(path_of("data/node.toml")).unwrap();
         let (_, rest) = text.split_once('\n').unwrap();
-        fs::write(
-            path_of("data/node.toml"),
-            format!("disk = \"{disk}\"\n{rest}"),
-        )
-        .unwrap();
+        fs::write(path_of("data/node.toml"), format!("disk = \"{disk}\"\n{rest}")).unwrap();
     };
     simulate_readmission("0a");
     assert_eq!(pod.container_command(), "node --config node.toml\n");
     // Another disk is lost.
     fs::write(path_of("data/rejoin"), "").unwrap();
     for _ in 0..2 {
-        assert_eq!(
-            pod.container_command(),
-            "node --config node.toml --rejoin operator\n"
-        );
+        assert_eq!(pod.container_command(), "node --config node.toml --rejoin operator\n");
     }
     simulate_readmission("0b");
     assert_eq!(pod.container_command(), "node --config node.toml\n");
@@ -143,8 +124,7 @@ fn a_pod_of_a_restored_cluster_waits_for_its_data() {
     let path_of = |name: &str| pod.directory.0.join(name);
     let address = free_addresses(1)[0].to_string();
     // A new cluster has the same files as a restored cluster.
-    pod.directory
-        .expect_exit(0, &["found", "secret", "--at", &address]);
+    pod.directory.expect_exit(0, &["found", "secret", "--at", &address]);
     let xtask = path_of("xtask");
     symlink(crate::program(), &xtask).unwrap();
     let mut shell = Pod::shell(&pod.init_script, xtask.to_str().unwrap());
@@ -155,10 +135,7 @@ fn a_pod_of_a_restored_cluster_waits_for_its_data() {
     // Do this before the assertions, so that a waiting script always exits.
     fs::rename(path_of("secret/data-1"), path_of("data/data-1")).unwrap();
     let status = init_process.wait().unwrap();
-    assert!(
-        output.contains("waiting for the directory data-1"),
-        "{output}"
-    );
+    assert!(output.contains("waiting for the directory data-1"), "{output}");
     assert!(status.success(), "{status}");
     let check_args = ["node", "--check", "--config", "data/node.toml"];
     pod.directory.expect_exit(0, &check_args);
@@ -171,13 +148,7 @@ fn publish_secret(source: &Path, mount: &Path, version: u32) {
     // Only a key that root owns may be readable by its group.
     let is_root = rustix::process::geteuid().is_root();
     let mode = fs::Permissions::from_mode(if is_root { 0o440 } else { 0o400 });
-    for file in [
-        "node-1.toml",
-        "node-1.pem",
-        "node-1.key",
-        "ca.pem",
-        "revoked.pem",
-    ] {
+    for file in ["node-1.toml", "node-1.pem", "node-1.key", "ca.pem", "revoked.pem"] {
         if !source.join(file).exists() {
             continue;
         }
@@ -197,13 +168,7 @@ fn pod_reads_settings_at_startup_and_reloads_certificates_from_the_secret() {
     let (pod, addresses) = (Pod::new("secret-pod"), free_addresses(1));
     let path_of = |name: &str| pod.directory.0.join(name);
     symlink(crate::program(), path_of("xtask")).unwrap();
-    let bootstrap_args = [
-        "found",
-        "kube",
-        "--disks-later",
-        "--at",
-        &join_addresses(&addresses),
-    ];
+    let bootstrap_args = ["found", "kube", "--disks-later", "--at", &join_addresses(&addresses)];
     pod.directory.expect_exit(0, &bootstrap_args);
     let update_secret = |version| publish_secret(&path_of("kube"), &path_of("secret"), version);
     let init_and_read_config = || {
@@ -224,15 +189,13 @@ fn pod_reads_settings_at_startup_and_reloads_certificates_from_the_secret() {
 
     symlink("node.toml", path_of("data/node-1.toml")).unwrap();
     let cluster = Cluster::start(path_of("data"), addresses);
-    pod.directory
-        .expect_exit(0, &["kv", "key", "1", "--config", "kube/node-1.toml"]);
+    pod.directory.expect_exit(0, &["kv", "key", "1", "--config", "kube/node-1.toml"]);
     let original_key = fs::read(path_of("kube/node-1.key")).unwrap();
     fs::copy(path_of("kube/client.key"), path_of("kube/node-1.key")).unwrap();
     update_secret(3);
     cluster.wait_for_log(1, "the old identity stays in use");
     fs::write(path_of("kube/node-1.key"), original_key).unwrap();
-    pod.directory
-        .expect_exit(0, &["certs", "kube", "--renew", "--days", "200"]);
+    pod.directory.expect_exit(0, &["certs", "kube", "--renew", "--days", "200"]);
     update_secret(4);
     cluster.wait_for_log(1, "the certificate is valid for 199 days");
 
@@ -241,13 +204,10 @@ fn pod_reads_settings_at_startup_and_reloads_certificates_from_the_secret() {
     for name in ["node-1.toml", "ca.pem", "operator.pem", "operator.key"] {
         fs::copy(path_of("kube").join(name), path_of("leaked").join(name)).unwrap();
     }
-    let inspect = |status, config| {
-        pod.directory
-            .expect_exit(status, &["inspect", "--config", config])
-    };
+    let inspect =
+        |status, config| pod.directory.expect_exit(status, &["inspect", "--config", config]);
     inspect(0, "leaked/node-1.toml");
-    pod.directory
-        .expect_exit(0, &["certs", "kube", "--replace", "operator"]);
+    pod.directory.expect_exit(0, &["certs", "kube", "--replace", "operator"]);
     update_secret(5);
     cluster.wait_for_log(1, "revoked certificates are rejected");
     inspect(2, "leaked/node-1.toml");
@@ -283,9 +243,7 @@ fn the_rollout_fails_if_any_request_to_the_api_fails() {
             fs::write(directory.0.join("calls"), "0\n").unwrap();
             let mut command = Command::new(shell);
             command.args(["-c", &script, "rollout"]).args(pods);
-            command
-                .current_dir(&directory.0)
-                .env("FAILING", failing_call.to_string());
+            command.current_dir(&directory.0).env("FAILING", failing_call.to_string());
             let output = command.output().unwrap();
             let call_count = fs::read_to_string(directory.0.join("calls")).unwrap();
             let should_succeed = call_count.trim().parse::<u32>().unwrap() <= failing_call;
@@ -294,11 +252,7 @@ fn the_rollout_fails_if_any_request_to_the_api_fails() {
                 should_succeed,
                 "{shell} {failing_call}: {output:?}"
             );
-            assert_eq!(
-                output.stdout.ends_with(b"done\n"),
-                should_succeed,
-                "{output:?}"
-            );
+            assert_eq!(output.stdout.ends_with(b"done\n"), should_succeed, "{output:?}");
             if should_succeed {
                 assert!(directory.0.join("evicted").exists());
                 break;

@@ -56,15 +56,10 @@ async fn preferred_node_becomes_leader_once_and_remains_leader() {
         ("election_timeout", "\"2s\""),
     ]);
     let operator = cluster.client("operator");
-    record_leader_changes(&operator, 1, |leader_history, _| {
-        leader_history.last() == Some(&3)
-    })
-    .await;
+    record_leader_changes(&operator, 1, |leader_history, _| leader_history.last() == Some(&3))
+        .await;
     cluster.send_sighup();
-    assert_eq!(
-        record_leader_changes(&operator, 1, remains_leader(2)).await,
-        [3, 2]
-    );
+    assert_eq!(record_leader_changes(&operator, 1, remains_leader(2)).await, [3, 2]);
 
     // The preferred node fails and restarts. Another node leads until it has caught up.
     cluster.kill_node(2);
@@ -76,13 +71,7 @@ async fn preferred_node_becomes_leader_once_and_remains_leader() {
     cluster.start_node(2, Path::new(crate::program()));
     let history_after_restart = record_leader_changes(&operator, 1, remains_leader(2)).await;
     println!("{leader_history:?}, then {history_after_restart:?}");
-    assert_eq!(
-        history_after_restart
-            .iter()
-            .filter(|leader| **leader == 2)
-            .count(),
-        1
-    );
+    assert_eq!(history_after_restart.iter().filter(|leader| **leader == 2).count(), 1);
     load.finish().await;
 }
 

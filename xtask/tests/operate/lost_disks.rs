@@ -16,25 +16,14 @@ use tokio::task::block_in_place;
 fn cluster_without_disks(directory: &TestDir, algorithm: &str, config_line: &str) -> Cluster {
     let addresses = free_addresses(3);
     let address_list = join_addresses(&addresses);
-    let bootstrap_args = [
-        "found",
-        "old",
-        "--disks-later",
-        "--at",
-        &address_list,
-        "--algorithm",
-        algorithm,
-    ];
+    let bootstrap_args =
+        ["found", "old", "--disks-later", "--at", &address_list, "--algorithm", algorithm];
     directory.expect_exit(0, &bootstrap_args);
     let cluster = Cluster::stopped(directory.0.join("old"), addresses);
     for node in 1..=3 {
         let file = cluster.config_path(node);
         let text = fs::read_to_string(&file).unwrap();
-        fs::write(
-            file.with_extension("secret"),
-            format!("{config_line}\n{text}"),
-        )
-        .unwrap();
+        fs::write(file.with_extension("secret"), format!("{config_line}\n{text}")).unwrap();
     }
     cluster
 }
@@ -141,22 +130,11 @@ async fn a_node_exits_when_its_data_directory_is_deleted() {
     ];
     let mut clusters = Vec::new();
     for (algorithm, config_line) in cluster_kinds {
-        let (directory, addresses) = (
-            TestDir::new(&format!("deleted-{algorithm}")),
-            free_addresses(1),
-        );
+        let (directory, addresses) =
+            (TestDir::new(&format!("deleted-{algorithm}")), free_addresses(1));
         let address_list = join_addresses(&addresses);
-        directory.expect_exit(
-            0,
-            &[
-                "found",
-                "old",
-                "--at",
-                &address_list,
-                "--algorithm",
-                algorithm,
-            ],
-        );
+        directory
+            .expect_exit(0, &["found", "old", "--at", &address_list, "--algorithm", algorithm]);
         let mut cluster = Cluster::stopped(directory.0.join("old"), addresses);
         let text = fs::read_to_string(cluster.config_path(1)).unwrap();
         fs::write(cluster.config_path(1), format!("{config_line}\n{text}")).unwrap();

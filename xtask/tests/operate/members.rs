@@ -20,8 +20,7 @@ fn the_file_of_an_initial_member_shows_the_current_members() {
     assert!(output.contains("votes already"), "{output}");
     let row = |table: &str, row_prefix: &str| {
         let mut rows = table.lines().map(str::trim);
-        rows.find(|row| row.starts_with(row_prefix))
-            .map(str::to_owned)
+        rows.find(|row| row.starts_with(row_prefix)).map(str::to_owned)
     };
     // If the machine stalls node 4 between the two commands, another node is elected.
     let tables = (0..3).map(|_| {
@@ -51,11 +50,7 @@ fn every_group_adds_a_node() {
             let lead_args = ["members", "--lead", "4", "--group", group];
             // A node that has just started may not be connected yet.
             let deadline = Instant::now() + TIMEOUT;
-            while !directory
-                .run(&[&lead_args[..], &CONFIG_ARGS].concat())
-                .status
-                .success()
-            {
+            while !directory.run(&[&lead_args[..], &CONFIG_ARGS].concat()).status.success() {
                 assert!(Instant::now() < deadline, "node 4 never led group {group}");
             }
         }
@@ -72,19 +67,13 @@ fn every_group_adds_a_node() {
     assert!(tables.any(|table| table.contains("leads 3 of 3")));
     for key in ["a", "b", "c", "d"] {
         run(0, &[&["kv", key, "value"], &CONFIG_ARGS[..]].concat());
-        assert_eq!(
-            run(0, &[&["kv", key], &CONFIG_ARGS[..]].concat()),
-            "value\n"
-        );
+        assert_eq!(run(0, &[&["kv", key], &CONFIG_ARGS[..]].concat()), "value\n");
     }
 
     let backup_args = ["backup", "one-group"];
     let output = run(0, &[&["backup", "all-groups"], &CONFIG_ARGS[..]].concat());
     assert!(output.contains("3 groups of cluster"), "{output}");
-    run(
-        0,
-        &[&backup_args[..], &["--group", "2"], &CONFIG_ARGS].concat(),
-    );
+    run(0, &[&backup_args[..], &["--group", "2"], &CONFIG_ARGS].concat());
     run(0, &["backup", "one-group", "--verify"]);
 
     cluster.kill_node(4);
@@ -108,16 +97,10 @@ fn every_group_adds_a_node() {
     let table = run(0, &[&["inspect"], &CONFIG_ARGS[..]].concat());
     assert!(table.contains("no member"), "{table}");
     // A node that was never added cannot be promoted.
-    let output = run(
-        2,
-        &[&["members", "--promote", "9"], &CONFIG_ARGS[..]].concat(),
-    );
+    let output = run(2, &[&["members", "--promote", "9"], &CONFIG_ARGS[..]].concat());
     assert!(output.contains("group 1"), "{output}");
     // An operator who has mistyped the number would stop a member.
-    let output = run(
-        2,
-        &[&["members", "--remove", "9"], &CONFIG_ARGS[..]].concat(),
-    );
+    let output = run(2, &[&["members", "--remove", "9"], &CONFIG_ARGS[..]].concat());
     assert!(output.contains("node 9 belongs to no group"), "{output}");
 }
 
@@ -161,9 +144,7 @@ fn wal_shows_the_entry_of_the_named_group() {
     let mut cluster = Cluster::start(dir, addresses);
     let writes = [1, 2].map(|group| {
         let mut keys = (0..).map(|number: u32| format!("key-{number}"));
-        let key = keys
-            .find(|key| shard_of(key.as_bytes(), 2).0 == group)
-            .unwrap();
+        let key = keys.find(|key| shard_of(key.as_bytes(), 2).0 == group).unwrap();
         // Longer than two lines of the output, which has 16 bytes in each.
         let value = group.to_string().repeat(32);
         let output = directory.expect_exit(0, &[&["kv", &key, &value], &CONFIG_ARGS[..]].concat());
@@ -172,9 +153,8 @@ fn wal_shows_the_entry_of_the_named_group() {
     });
     // A retried call has two entries, so the indexes may differ. Both groups have the lower one.
     let indexes = writes.iter().map(|(_, entry_index, _)| entry_index);
-    let common_index = indexes
-        .min_by_key(|entry_index| entry_index.parse::<u64>().unwrap())
-        .unwrap();
+    let common_index =
+        indexes.min_by_key(|entry_index| entry_index.parse::<u64>().unwrap()).unwrap();
     cluster.stop_node(1);
     let run_wal = |status, args: &[&str]| {
         directory.expect_exit(status, &[&["wal", "old/data-1"], args].concat())

@@ -24,25 +24,11 @@ async fn assert_mismatched_node_does_not_serve(
     ));
     let addresses = free_addresses(3);
     let address_list = join_addresses(&addresses);
-    directory.expect_exit(
-        0,
-        &[
-            "found",
-            "old",
-            "--at",
-            &address_list,
-            "--algorithm",
-            algorithm,
-        ],
-    );
+    directory.expect_exit(0, &["found", "old", "--at", &address_list, "--algorithm", algorithm]);
     let mut cluster = Cluster::stopped(directory.0.join("old"), addresses);
     for node in 1..=3 {
         if setting != "algorithm" {
-            replace_in(
-                &cluster.config_path(node),
-                "node = ",
-                &format!("{common_line}\nnode = "),
-            );
+            replace_in(&cluster.config_path(node), "node = ", &format!("{common_line}\nnode = "));
         }
         if node == 1 {
             replace_in(&cluster.config_path(node), common_line, mismatched_line);
@@ -76,9 +62,7 @@ async fn assert_mismatched_node_does_not_serve(
     let node_1_status = inspect(&cluster.client("operator"), 1).await.unwrap();
     let groups = node_1_status["groups"].as_array().into_iter().flatten();
     assert!(
-        groups
-            .chain([&node_1_status])
-            .all(|status| status["leader"].is_null()),
+        groups.chain([&node_1_status]).all(|status| status["leader"].is_null()),
         "{node_1_status}"
     );
 }
@@ -104,18 +88,8 @@ async fn a_node_with_another_algorithm_does_not_serve() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_other_settings_is_not_readmitted() {
     for (algorithm, common_line, mismatched_line, expected_error) in [
-        (
-            "twophase",
-            "shards = 4",
-            "shards = 5",
-            "`shards` is 5 in this file and 4",
-        ),
-        (
-            "raft",
-            "groups = 2",
-            "groups = 3",
-            "`groups` is 3 in this file and 2",
-        ),
+        ("twophase", "shards = 4", "shards = 5", "`shards` is 5 in this file and 4"),
+        ("raft", "groups = 2", "groups = 3", "`groups` is 3 in this file and 2"),
     ] {
         let directory = TestDir::new(&format!("differ-rejoin-{algorithm}"));
         let mut cluster = Cluster::bootstrap_with(&directory, algorithm, common_line);
@@ -149,10 +123,8 @@ fn the_check_follows_the_references_in_the_node_file() {
     cluster.signal(1, rustix::process::Signal::HUP);
     cluster.wait_for_log(1, "names node 9, which is not a member");
     cluster.kill_all();
-    let (file, check_args) = (
-        cluster.config_path(1),
-        ["node", "--config", "old/node-1.toml", "--check"],
-    );
+    let (file, check_args) =
+        (cluster.config_path(1), ["node", "--config", "old/node-1.toml", "--check"]);
     let output = directory.expect_exit(2, &check_args);
     assert!(output.contains("node 9, which is not a member"), "{output}");
     replace_in(&file, "[1, 9]", "[1, 2]");

@@ -38,11 +38,7 @@ fn enable_monitoring(dir: &Path, extra_settings: &str) -> [SocketAddr; 3] {
     for (node, address) in (1..).zip(monitor_addresses) {
         let file = dir.join(format!("node-{node}.toml"));
         let config = fs::read_to_string(&file).unwrap();
-        fs::write(
-            &file,
-            format!("monitor = \"{address}\"\n{extra_settings}{config}"),
-        )
-        .unwrap();
+        fs::write(&file, format!("monitor = \"{address}\"\n{extra_settings}{config}")).unwrap();
     }
     monitor_addresses
 }
@@ -60,14 +56,7 @@ fn metrics_and_leadership_transfers_are_per_group() {
     let node_addresses = free_addresses(3);
     directory.expect_exit(
         0,
-        &[
-            "found",
-            "old",
-            "--at",
-            &join_addresses(&node_addresses),
-            "--algorithm",
-            "raft",
-        ],
+        &["found", "old", "--at", &join_addresses(&node_addresses), "--algorithm", "raft"],
     );
     let monitor_addresses = enable_monitoring(&directory.0.join("old"), "groups = 4\n");
     let _cluster = Cluster::start(directory.0.join("old"), node_addresses);
@@ -92,11 +81,7 @@ fn metrics_and_leadership_transfers_are_per_group() {
     let output = directory.expect_exit(0, &group_2_args);
     assert!(output.contains("node 3 leads"), "{output}");
     let unknown_group_args = [&lead_args[..], &["--group", "9"]].concat();
-    assert!(
-        directory
-            .expect_exit(2, &unknown_group_args)
-            .contains("groups 1 to 4")
-    );
+    assert!(directory.expect_exit(2, &unknown_group_args).contains("groups 1 to 4"));
 }
 
 /// Nothing can be written, so an alert must fire.
@@ -105,10 +90,7 @@ fn a_node_without_the_leaders_of_its_shards_is_not_ready() {
     let directory = TestDir::new("monitored-shards");
     let node_addresses = free_addresses(3);
     let bootstrap_args = ["found", "old", "--algorithm", "twophase", "--at"];
-    directory.expect_exit(
-        0,
-        &[&bootstrap_args[..], &[&join_addresses(&node_addresses)]].concat(),
-    );
+    directory.expect_exit(0, &[&bootstrap_args[..], &[&join_addresses(&node_addresses)]].concat());
     let dir = directory.0.join("old");
     let monitor_addresses = enable_monitoring(&dir, "shards = 2\n");
     let mut cluster = Cluster::stopped(dir, node_addresses);
@@ -133,17 +115,8 @@ fn a_node_without_elections_is_ready_only_while_it_reaches_the_nodes_that_it_nee
         let directory = TestDir::new(&format!("monitored-{algorithm}"));
         let node_addresses = free_addresses(3);
         let address_list = join_addresses(&node_addresses);
-        directory.expect_exit(
-            0,
-            &[
-                "found",
-                "old",
-                "--algorithm",
-                algorithm,
-                "--at",
-                &address_list,
-            ],
-        );
+        directory
+            .expect_exit(0, &["found", "old", "--algorithm", algorithm, "--at", &address_list]);
         let dir = directory.0.join("old");
         let [monitor_1, monitor_2, _] = enable_monitoring(&dir, "");
         let mut cluster = Cluster::stopped(dir, node_addresses);
@@ -168,10 +141,7 @@ async fn no_node_shows_a_leader_when_the_coordinator_has_lost_its_majority() {
     let directory = TestDir::new("monitored-coordinator");
     let node_addresses = free_addresses(5);
     let bootstrap_args = ["found", "old", "--algorithm", "twophase", "--at"];
-    directory.expect_exit(
-        0,
-        &[&bootstrap_args[..], &[&join_addresses(&node_addresses)]].concat(),
-    );
+    directory.expect_exit(0, &[&bootstrap_args[..], &[&join_addresses(&node_addresses)]].concat());
     let dir = directory.0.join("old");
     let coordinator_setting = "coordinator = \"replicated\"\n";
     let monitor_addresses = enable_monitoring(&dir, coordinator_setting);
@@ -244,10 +214,7 @@ async fn nodes_report_their_health() {
     assert!(metric_sum("consensus_call_duration_seconds_count ") >= write_count as f64);
     assert!(metric_sum("consensus_disk_syncs_total ") > 0.0);
     assert_eq!(metric_sum("consensus_peer_connected{peer=\"1\"} "), 2.0);
-    assert_eq!(
-        wait_for_status(monitor_addresses[0], "POST /metrics", 405),
-        "GET only\n"
-    );
+    assert_eq!(wait_for_status(monitor_addresses[0], "POST /metrics", 405), "GET only\n");
     assert!(wait_for_status(monitor_addresses[0], "GET /", 404).contains("/metrics"));
 
     let table = directory.expect_exit(0, &["inspect", "--config", "old/node-2.toml"]);

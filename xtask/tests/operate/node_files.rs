@@ -63,34 +63,23 @@ fn disk_is_formatted_only_once() {
     let disk = output.trim().rsplit(' ').next().unwrap();
     assert_eq!(disk.len(), 32, "{output}");
     let config = fs::read_to_string(cluster.file("3.toml")).unwrap();
-    assert!(
-        config.starts_with(&format!("disk = \"{disk}\"\n")),
-        "{config}"
-    );
+    assert!(config.starts_with(&format!("disk = \"{disk}\"\n")), "{config}");
     // As the help text says, formatting twice is harmless.
     assert!(cluster.expect_success(&format_args).contains("already"));
     assert_eq!(fs::read_to_string(cluster.file("3.toml")).unwrap(), config);
 
     fs::remove_dir_all(cluster.file("data-3")).unwrap();
     let output = cluster.expect_rejection(&format_args);
-    assert!(
-        output.contains(disk) && output.contains("--rejoin"),
-        "{output}"
-    );
+    assert!(output.contains(disk) && output.contains("--rejoin"), "{output}");
     assert!(!cluster.file("data-3").exists());
-    for start_args in [
-        &["node", "--config", "3.toml"][..],
-        &["node", "--config", "3.toml", "--check"],
-    ] {
+    for start_args in
+        [&["node", "--config", "3.toml"][..], &["node", "--config", "3.toml", "--check"]]
+    {
         let output = cluster.expect_rejection(start_args);
         assert!(output.contains("a blank disk has forgotten"), "{output}");
     }
 
-    fs::write(
-        cluster.file("3.toml"),
-        config.replace(&format!("disk = \"{disk}\"\n"), ""),
-    )
-    .unwrap();
+    fs::write(cluster.file("3.toml"), config.replace(&format!("disk = \"{disk}\"\n"), "")).unwrap();
     cluster.expect_success(&format_args);
 }
 
@@ -116,9 +105,8 @@ fn a_check_names_every_problem_and_changes_nothing() {
     let valid_config = fs::read_to_string(cluster.file("1.toml")).unwrap();
     let listen_address = valid_config.split('"').nth(5).unwrap().to_owned();
     let blocking_socket = UdpSocket::bind(&listen_address).unwrap();
-    let invalid_config = valid_config
-        .replace("\"raft\"", "\"craft\"")
-        .replace("node-1.key", "node-2.key");
+    let invalid_config =
+        valid_config.replace("\"raft\"", "\"craft\"").replace("node-1.key", "node-2.key");
     let invalid_config = invalid_config.replacen("[[peer]]\nnode = 2", "[[peer]]\nnode = 3", 1);
     fs::write(cluster.file("1.toml"), invalid_config).unwrap();
     let output = cluster.expect_rejection(&check_args);
@@ -145,10 +133,8 @@ fn duplicate_address_prevents_startup_only_with_fixed_members() {
     let text = text.replace(address(3), address(2));
     let node_args = ["node", "--config", "1.toml"];
     let check_args = [&node_args[..], &["--check"]].concat();
-    let duplicate_address_error = format!(
-        "nodes 2 and 3 have the same address in their [[peer]], {}",
-        address(2)
-    );
+    let duplicate_address_error =
+        format!("nodes 2 and 3 have the same address in their [[peer]], {}", address(2));
 
     fs::write(&file, text.replace("\"raft\"", "\"paxos\"")).unwrap();
     for command in [&node_args[..], &check_args] {
@@ -161,10 +147,7 @@ fn duplicate_address_prevents_startup_only_with_fixed_members() {
     fs::write(&file, &text).unwrap();
     cluster.expect_success(&[&node_args[..], &["--format"]].concat());
     let output = cluster.expect_rejection(&check_args);
-    assert!(
-        output.contains(&duplicate_address_error) && output.contains("removed"),
-        "{output}"
-    );
+    assert!(output.contains(&duplicate_address_error) && output.contains("removed"), "{output}");
     let segment_file = cluster.file("data-1/0000000000000001.wal");
     let node = cluster.start("1.toml", || segment_file.exists());
     drop(node);
@@ -201,43 +184,28 @@ fn a_start_that_cannot_succeed_is_not_counted() {
         fs::write(&file, text).unwrap();
         let output = cluster.expect_rejection(&node_args);
         assert!(output.contains(reason), "{output}");
-        assert_eq!(
-            fs::read(cluster.file("data-1/identity")).unwrap(),
-            identity_before
-        );
+        assert_eq!(fs::read(cluster.file("data-1/identity")).unwrap(), identity_before);
         assert!(!cluster.file("data-1/0000000000000001.wal").exists());
     };
-    assert_start_rejected(
-        &valid_config.replace("certs/node-1.", "certs/node-2."),
-        "node/2",
-    );
+    assert_start_rejected(&valid_config.replace("certs/node-1.", "certs/node-2."), "node/2");
 
     let monitor_listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let monitor_address = monitor_listener.local_addr().unwrap();
     let monitored_config = format!("monitor = \"{monitor_address}\"\n{valid_config}");
-    assert_start_rejected(
-        &monitored_config,
-        &format!("cannot listen at {monitor_address}"),
-    );
+    assert_start_rejected(&monitored_config, &format!("cannot listen at {monitor_address}"));
     let listen_address = valid_config.split("listen = \"").nth(1).unwrap();
     let (listen_address, _) = listen_address.split_once('"').unwrap();
     let _blocking_socket = UdpSocket::bind(listen_address).unwrap();
     assert_start_rejected(&valid_config, &format!("cannot listen at {listen_address}"));
     for occupied_address in [listen_address, &monitor_address.to_string()] {
-        assert_start_rejected(
-            &monitored_config,
-            &format!("cannot listen at {occupied_address}"),
-        );
+        assert_start_rejected(&monitored_config, &format!("cannot listen at {occupied_address}"));
     }
 }
 
 #[test]
 fn certificates_are_renewed_in_place_and_their_directory_is_private() {
     let cluster = ClusterFiles::new();
-    let mode = fs::metadata(cluster.file("certs"))
-        .unwrap()
-        .permissions()
-        .mode();
+    let mode = fs::metadata(cluster.file("certs")).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o700);
     let read = |name: &str| fs::read(cluster.file("certs").join(name)).unwrap();
     let files_before = (read("node-1.pem"), read("node-1.key"), read("ca.pem"));
@@ -250,11 +218,7 @@ fn certificates_are_renewed_in_place_and_their_directory_is_private() {
     );
     cluster.expect_success(&["node", "--config", "1.toml", "--format"]);
     cluster.expect_success(&["node", "--config", "1.toml", "--check"]);
-    assert!(
-        cluster
-            .expect_rejection(&["certs", "certs"])
-            .contains("--renew")
-    );
+    assert!(cluster.expect_rejection(&["certs", "certs"]).contains("--renew"));
 }
 
 /// Otherwise `--renew | head -1` leaves nodes whose certificates expire without notice.
@@ -264,9 +228,7 @@ fn all_certificates_are_renewed_even_if_stdout_is_closed() {
     let read = |name: &str| fs::read(cluster.file("certs").join(name)).unwrap();
     let certificate_names = ["client.pem", "node-1.pem", "node-3.pem", "operator.pem"];
     let content_before = certificate_names.map(read);
-    let status = cluster
-        .0
-        .exit_code_with_closed_stdout(&["certs", "certs", "--renew"]);
+    let status = cluster.0.exit_code_with_closed_stdout(&["certs", "certs", "--renew"]);
     assert_eq!(status, Some(0));
     for (name, content_before) in certificate_names.into_iter().zip(content_before) {
         assert_ne!(read(name), content_before, "{name}");
@@ -279,10 +241,7 @@ fn cluster_is_created_even_if_the_output_is_not_read() {
     let cluster = ClusterFiles::new();
     let hosts = "db1:4700,db2:4700";
     let bootstrap_args = ["found", "new/", "--disks-later", "--at", hosts];
-    assert_eq!(
-        cluster.0.exit_code_with_closed_stdout(&bootstrap_args),
-        Some(0)
-    );
+    assert_eq!(cluster.0.exit_code_with_closed_stdout(&bootstrap_args), Some(0));
     let config = fs::read_to_string(cluster.file("new/node-2.toml")).unwrap();
     assert!(!config.contains("disk =") && !cluster.file("new/data-2").exists());
     // The host name may resolve to IPv4 addresses, IPv6 addresses or both.
@@ -292,33 +251,20 @@ fn cluster_is_created_even_if_the_output_is_not_read() {
 #[test]
 fn commands_to_paste_are_quoted() {
     let cluster = ClusterFiles::new();
-    let output = cluster
-        .0
-        .run(&["found", "my cluster", "--at", "127.0.0.1:4700"]);
+    let output = cluster.0.run(&["found", "my cluster", "--at", "127.0.0.1:4700"]);
     assert!(output.status.success());
     let stdout = String::from_utf8(output.stdout).unwrap();
-    assert!(
-        stdout.contains("--config 'my cluster/node-1.toml'\n"),
-        "{stdout}"
-    );
+    assert!(stdout.contains("--config 'my cluster/node-1.toml'\n"), "{stdout}");
 }
 
 #[test]
 fn a_typo_in_the_log_filter_is_named_and_stops_no_node() {
     let cluster = ClusterFiles::new();
-    let mut format_command = cluster
-        .0
-        .command(&["node", "--config", "1.toml", "--format"]);
-    let output = format_command
-        .env("RUST_LOG", "raft=verbose")
-        .output()
-        .unwrap();
+    let mut format_command = cluster.0.command(&["node", "--config", "1.toml", "--format"]);
+    let output = format_command.env("RUST_LOG", "raft=verbose").output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(0), "{stderr}");
-    assert!(
-        stderr.contains("`raft=verbose` selects nothing"),
-        "{stderr}"
-    );
+    assert!(stderr.contains("`raft=verbose` selects nothing"), "{stderr}");
 }
 
 #[test]
@@ -337,9 +283,7 @@ fn directory_of_a_running_node_is_not_replaced() {
     cluster.expect_success(&["node", "--config", "1.toml", "--format"]);
     let segment_file = cluster.file("data-1/0000000000000001.wal");
     let node = cluster.start("1.toml", || segment_file.exists());
-    let output = cluster
-        .0
-        .run(&["node", "--config", "1.toml", "--rejoin", "certs"]);
+    let output = cluster.0.run(&["node", "--config", "1.toml", "--rejoin", "certs"]);
     drop(node);
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(2), "{stderr}");
@@ -382,10 +326,7 @@ fn a_new_node_among_the_initial_members_is_rejected_by_the_check_and_by_the_star
     for extra_args in [&["--check"][..], &[]] {
         let output =
             cluster.expect_rejection(&[&["node", "--config", "3.toml"], extra_args].concat());
-        assert!(
-            output.contains("no [[peer]] for any other node"),
-            "{output}"
-        );
+        assert!(output.contains("no [[peer]] for any other node"), "{output}");
     }
 }
 
@@ -434,11 +375,7 @@ fn certificates_whose_creation_was_interrupted_are_created_again() {
     let read = |name: &str| fs::read(unfinished_dir.join(name)).unwrap();
     let (ca_pem, client_key) = (read("ca.pem"), read("client.key"));
     fs::write(cluster.file("new/ca.pem"), &ca_pem).unwrap();
-    fs::write(
-        cluster.file("new/client.key"),
-        &client_key[..client_key.len() / 2],
-    )
-    .unwrap();
+    fs::write(cluster.file("new/client.key"), &client_key[..client_key.len() / 2]).unwrap();
     cluster.expect_success(&["certs", "new"]);
     assert!(!unfinished_dir.exists());
     assert_ne!(fs::read(cluster.file("new/ca.pem")).unwrap(), ca_pem);
@@ -498,10 +435,7 @@ fn assert_rejoin_keeps_directory(
     let identity_before = fs::read(data_dir.join("identity")).unwrap();
     let output = cluster.expect_rejection(&[&node_args[..], &["--rejoin", operator_dir]].concat());
     assert!(output.contains(reason), "{output}");
-    assert_eq!(
-        fs::read(data_dir.join("identity")).unwrap(),
-        identity_before
-    );
+    assert_eq!(fs::read(data_dir.join("identity")).unwrap(), identity_before);
     assert!(!data_dir.with_file_name("data-1.damaged-1").exists());
 }
 
@@ -527,10 +461,7 @@ fn no_error_advises_a_group_with_fixed_members_to_readmit_a_node() {
     fs::remove_dir_all(cluster.file("data-1")).unwrap();
     for command in [&check_args, &format_args] {
         let output = cluster.expect_rejection(command);
-        assert!(
-            output.contains("restore the old data directory"),
-            "{output}"
-        );
+        assert!(output.contains("restore the old data directory"), "{output}");
         assert!(!output.contains("rejoin"), "{output}");
     }
 }
@@ -552,10 +483,7 @@ fn a_damaged_founding_file_is_replaced_by_that_of_another_initial_member() {
     for command in [&node_args[..], &check_args] {
         let output = cluster.expect_rejection(command);
         assert!(output.contains("founders have the same file"), "{output}");
-        assert!(
-            output.contains("unless one of the two has replaced"),
-            "{output}"
-        );
+        assert!(output.contains("unless one of the two has replaced"), "{output}");
         assert!(!output.contains("rejoin"), "{output}");
     }
     fs::copy(bootstrap_file(1), damaged_file).unwrap();

@@ -14,10 +14,7 @@ fn a_node_on_an_old_copy_stays_stopped_until_it_rejoins() {
     cluster.kill_node(2);
     write();
     cluster.stop_node(3);
-    let copy_status = Command::new("cp")
-        .arg("-a")
-        .args([&data_dir, &copy])
-        .status();
+    let copy_status = Command::new("cp").arg("-a").args([&data_dir, &copy]).status();
     assert!(copy_status.unwrap().success());
     cluster.start_node(3, program);
     write();

@@ -13,11 +13,7 @@ async fn three_phase_commit_is_created_in_quorum_mode_and_an_older_file_warns() 
     })
     .await;
     let warning = "runs in classic mode";
-    assert!(
-        !fs::read_to_string(cluster.log_path(1))
-            .unwrap()
-            .contains(warning)
-    );
+    assert!(!fs::read_to_string(cluster.log_path(1)).unwrap().contains(warning));
     (1..=3).for_each(|node| cluster.stop_node(node));
     for node in 1..=3 {
         let text = fs::read_to_string(cluster.config_path(node)).unwrap();

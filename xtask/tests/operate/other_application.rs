@@ -20,12 +20,7 @@ async fn server_rejects_the_cluster_and_backup_of_another_application() {
         let cluster = ClusterDir::open(&directory.0.join(name), &addresses).unwrap();
         let mut nodes = Vec::new();
         for id in [1, 2].map(NodeId) {
-            nodes.push(
-                cluster
-                    .start::<Raft, _>(id, CommandCounter::default())
-                    .await
-                    .unwrap(),
-            );
+            nodes.push(cluster.start::<Raft, _>(id, CommandCounter::default()).await.unwrap());
         }
         let client = cluster.client().unwrap();
         let mut session = client.session(Duration::from_secs(60)).await.unwrap();
@@ -46,14 +41,8 @@ async fn server_rejects_the_cluster_and_backup_of_another_application() {
         node.shutdown().await.unwrap();
     }
 
-    let output = run(
-        0,
-        &format!("restore backup new --at {}", join_addresses(&addresses)),
-    );
-    assert!(
-        output.contains("ClusterDir::open") && !output.contains("--config"),
-        "{output}"
-    );
+    let output = run(0, &format!("restore backup new --at {}", join_addresses(&addresses)));
+    assert!(output.contains("ClusterDir::open") && !output.contains("--config"), "{output}");
     assert_rejected("node --config new/node-3.toml --check");
     assert_rejected("node --config new/node-3.toml");
     start_and_count("new", "2").await;

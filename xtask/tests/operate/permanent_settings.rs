@@ -49,10 +49,7 @@ async fn assert_check_and_start_reject(
     let directory = TestDir::new(&format!("changed-{algorithm}"));
     let addresses = free_addresses(1);
     let address = addresses[0].to_string();
-    directory.expect_exit(
-        0,
-        &["found", "old", "--at", &address, "--algorithm", algorithm],
-    );
+    directory.expect_exit(0, &["found", "old", "--at", &address, "--algorithm", algorithm]);
     let dir = directory.0.join("old");
     replace_in_configs(&dir, 1, "algorithm", &format!("{config_line}\nalgorithm"));
     let mut cluster = Cluster::start(dir, addresses);

@@ -6,10 +6,7 @@ use std::{fs, path::Path, thread, time::Instant};
 
 /// Runs a command with the file of node `config_node` until the command succeeds. Returns its output.
 fn run_until_success(directory: &TestDir, config_node: u16, args: &[&str]) -> String {
-    let (file, deadline) = (
-        format!("old/node-{config_node}.toml"),
-        Instant::now() + TIMEOUT,
-    );
+    let (file, deadline) = (format!("old/node-{config_node}.toml"), Instant::now() + TIMEOUT);
     loop {
         let output = directory.run(&[args, &["--config", &file]].concat());
         if output.status.success() {
@@ -21,14 +18,8 @@ fn run_until_success(directory: &TestDir, config_node: u16, args: &[&str]) -> St
 
 fn bootstrap(directory: &TestDir, node_count: usize, flags: &[&str]) -> Cluster {
     let addresses = free_addresses(node_count);
-    directory.expect_exit(
-        0,
-        &[
-            &["found", "old", "--at", &join_addresses(&addresses)],
-            flags,
-        ]
-        .concat(),
-    );
+    directory
+        .expect_exit(0, &[&["found", "old", "--at", &join_addresses(&addresses)], flags].concat());
     Cluster::start(directory.0.join("old"), addresses)
 }
 
@@ -66,10 +57,7 @@ fn a_rejoined_multipaxos_node_does_not_lead_alone() {
     let directory = TestDir::new("leads-alone-multipaxos");
     let cluster = rejoin_from_a_snapshot_with_one_voter(&directory, "multipaxos", 0);
     let deadline = Instant::now() + TIMEOUT;
-    while !fs::read_to_string(cluster.log_path(1))
-        .unwrap()
-        .contains("votes again")
-    {
+    while !fs::read_to_string(cluster.log_path(1)).unwrap().contains("votes again") {
         assert_eq!(run_until_success(&directory, 1, &["kv", "key"]), "new\n");
         assert!(Instant::now() < deadline, "node 1 has not caught up");
     }
@@ -83,11 +71,7 @@ fn a_rejoined_raft_node_serves_nothing_while_the_voters_are_paused() {
     let has_snapshot = || {
         let files = fs::read_dir(cluster.dir.join("data-1/snapshots"));
         let mut files = files.into_iter().flatten().flatten();
-        files.any(|file| {
-            file.path()
-                .extension()
-                .is_some_and(|extension| extension == "snapshot")
-        })
+        files.any(|file| file.path().extension().is_some_and(|extension| extension == "snapshot"))
     };
     let deadline = Instant::now() + TIMEOUT;
     while !has_snapshot() {

@@ -40,27 +40,15 @@ async fn recovers_without_a_majority(algorithm: &str) {
     let recover_args = ["--into", "new", "--at", &address_list];
     let args = [&survivor_args[..], &recover_args].concat();
     let output = directory.expect_exit(2, &args);
-    assert!(
-        output.contains("--accept-loss") && !directory.0.join("new").exists(),
-        "{output}"
-    );
+    assert!(output.contains("--accept-loss") && !directory.0.join("new").exists(), "{output}");
     // The survivors are printed first, and the cluster is created even though the output pipe is
     // closed.
     let accept_loss_args = [&args[..], &["--accept-loss"]].concat();
-    assert_eq!(
-        directory.exit_code_with_closed_stdout(&accept_loss_args),
-        Some(0)
-    );
-    assert_eq!(
-        fs::read(directory.0.join("old/data-1/identity")).unwrap(),
-        identity_before
-    );
+    assert_eq!(directory.exit_code_with_closed_stdout(&accept_loss_args), Some(0));
+    assert_eq!(fs::read(directory.0.join("old/data-1/identity")).unwrap(), identity_before);
 
     let new_cluster = Cluster::start(directory.0.join("new"), new_addresses);
-    assert_eq!(
-        verify_keys(&new_cluster.client("client"), write_count).await,
-        write_count
-    );
+    assert_eq!(verify_keys(&new_cluster.client("client"), write_count).await, write_count);
     let load = Load::start(new_cluster.client("client"));
     load.wait_for_writes(20).await;
     load.finish().await;
@@ -108,20 +96,10 @@ async fn two_disks_are_destroyed_under_load(algorithm: &str) {
     };
     let files_before = read_survivor_files();
     let output = directory.expect_exit(0, &["recover", "old/data-3"]);
-    assert!(
-        read_survivor_files() == files_before,
-        "reading has changed the survivor"
-    );
+    assert!(read_survivor_files() == files_before, "reading has changed the survivor");
     let new_addresses = free_addresses(3);
     let address_list = join_addresses(&new_addresses);
-    let recover_args = [
-        "recover",
-        "old/data-3",
-        "--into",
-        "new",
-        "--at",
-        &address_list,
-    ];
+    let recover_args = ["recover", "old/data-3", "--into", "new", "--at", &address_list];
     directory.expect_exit(0, &[&recover_args[..], &["--accept-loss"]].concat());
     let new_cluster = Cluster::start(directory.0.join("new"), new_addresses);
     let client = new_cluster.client("client");
@@ -252,10 +230,7 @@ async fn the_snapshot_of_a_node_with_a_damaged_log_can_be_restored() {
     let file = file.unwrap_or_else(|| panic!("{output}"));
     assert!(file.starts_with("old/data-1/snapshots/"), "{output}");
     let addresses = free_addresses(1);
-    directory.expect_exit(
-        0,
-        &["restore", file, "new", "--at", &join_addresses(&addresses)],
-    );
+    directory.expect_exit(0, &["restore", file, "new", "--at", &join_addresses(&addresses)]);
     let new_cluster = Cluster::start(directory.0.join("new"), addresses);
     verify_keys(&new_cluster.client("client"), write_count).await;
 }
@@ -275,22 +250,12 @@ async fn a_damaged_log_without_a_snapshot_counts_up_to_the_damage() {
     flip_bit(&data_dir.join("founding"), 20);
     let addresses = free_addresses(1);
     let address_list = join_addresses(&addresses);
-    let recover_args = [
-        "recover",
-        "old/data-1",
-        "--into",
-        "new",
-        "--at",
-        &address_list,
-    ];
+    let recover_args = ["recover", "old/data-1", "--into", "new", "--at", &address_list];
     let output = directory.expect_exit(0, &[&recover_args[..], &["--accept-loss"]].concat());
     assert!(output.contains("up to the damage in its log"), "{output}");
     let new_cluster = Cluster::start(directory.0.join("new"), addresses);
     let recovered_count = verify_keys(&new_cluster.client("client"), 1).await;
-    assert!(
-        recovered_count < write_count,
-        "{recovered_count} of {write_count}: {output}"
-    );
+    assert!(recovered_count < write_count, "{recovered_count} of {write_count}: {output}");
 }
 
 /// The log holds only the entries after the snapshot, so the node does not start.
@@ -308,10 +273,7 @@ fn a_check_reports_the_missing_snapshot_that_the_log_starts_from() {
         let files = fs::read_dir(&snapshot_dir).into_iter().flatten();
         let files = files.map(|file| file.unwrap().path());
         files
-            .filter(|file| {
-                file.extension()
-                    .is_some_and(|extension| extension == "snapshot")
-            })
+            .filter(|file| file.extension().is_some_and(|extension| extension == "snapshot"))
             .collect()
     };
     let write = || directory.expect_exit(0, &["kv", "key", "value", "--config", "old/node-1.toml"]);
@@ -323,9 +285,7 @@ fn a_check_reports_the_missing_snapshot_that_the_log_starts_from() {
     cluster.stop_node(1);
     let check_args = ["node", "--check", "--config", "old/node-1.toml"];
     directory.expect_exit(0, &check_args);
-    snapshot_files()
-        .iter()
-        .for_each(|file| fs::remove_file(file).unwrap());
+    snapshot_files().iter().for_each(|file| fs::remove_file(file).unwrap());
     let output = directory.expect_exit(2, &check_args);
     assert!(output.contains("holds no snapshot"), "{output}");
 }
@@ -349,10 +309,7 @@ fn a_node_with_shards_is_rejected_with_the_remedy() {
     let survivor_args = ["recover", "old/data-1", "old/data-2"];
     let recover_args = ["--into", "new", "--at", &address_list, "--accept-loss"];
     let error = directory.expect_exit(2, &[&survivor_args[..], &recover_args].concat());
-    assert!(
-        error.contains("with shards") && error.contains("restore a backup"),
-        "{error}"
-    );
+    assert!(error.contains("with shards") && error.contains("restore a backup"), "{error}");
     assert_eq!(directory.count_with_prefix("new"), 0);
 }
 

@@ -31,10 +31,7 @@ async fn change_settings_under_load(algorithm: &str, option: &str, timeout_divis
     wait_for_all_nodes(&cluster, "keeps snapshots", has_snapshots).await;
     for node in 1..=3 {
         let log = fs::read_to_string(cluster.log_path(node)).unwrap();
-        let rejection_lines: Vec<_> = log
-            .lines()
-            .filter(|l| l.contains("cannot change"))
-            .collect();
+        let rejection_lines: Vec<_> = log.lines().filter(|l| l.contains("cannot change")).collect();
         assert_eq!(rejection_lines.len(), 1, "{log}");
         assert!(rejection_lines[0].contains("`workers`"), "{log}");
     }
@@ -153,9 +150,7 @@ async fn config_from_before_a_rejoin_is_reported_with_its_missing_lines() {
         cluster.stop_node(3);
         let node_args = ["node", "--config", "old/node-3.toml"];
         let check_args = [&node_args[..], &["--check"]].concat();
-        let config_without_joins = new_config
-            .lines()
-            .filter(|line| !line.starts_with("joins = "));
+        let config_without_joins = new_config.lines().filter(|line| !line.starts_with("joins = "));
         let config_without_joins = config_without_joins.collect::<Vec<_>>().join("\n");
         let mut suggested_lines = Vec::new();
         for text in [&config_without_joins, &old_config] {
@@ -163,27 +158,17 @@ async fn config_from_before_a_rejoin_is_reported_with_its_missing_lines() {
             for command in [&node_args[..], &check_args] {
                 let output = directory.expect_exit(2, command);
                 assert_eq!(output.lines().count(), 1, "{output}");
-                assert!(
-                    output.contains("older than its last `--rejoin`"),
-                    "{output}"
-                );
+                assert!(output.contains("older than its last `--rejoin`"), "{output}");
                 let lines = output.split('`').filter(is_rejoin_line);
                 suggested_lines = lines.map(str::to_owned).collect();
             }
         }
         assert_eq!(suggested_lines.len(), 2, "{suggested_lines:?}");
-        suggested_lines.extend(
-            old_config
-                .lines()
-                .filter(|line| !is_rejoin_line(line))
-                .map(str::to_owned),
-        );
+        suggested_lines
+            .extend(old_config.lines().filter(|line| !is_rejoin_line(line)).map(str::to_owned));
         fs::write(&file, suggested_lines.join("\n")).unwrap();
         directory.expect_exit(0, &check_args);
         cluster.start_node(3, Path::new(crate::program()));
-        wait_for_all_nodes(&cluster, "is up", |node_status| {
-            node_status["node"].is_u64()
-        })
-        .await;
+        wait_for_all_nodes(&cluster, "is up", |node_status| node_status["node"].is_u64()).await;
     }
 }

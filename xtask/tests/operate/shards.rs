@@ -30,10 +30,7 @@ async fn call(client: &Client, node: u16, operation: &Operation) -> Outcome {
 }
 
 pub(crate) fn payment() -> Operation {
-    let steps = ACCOUNTS.map(|key| Step::Add {
-        key: key.into(),
-        amount: 1,
-    });
+    let steps = ACCOUNTS.map(|key| Step::Add { key: key.into(), amount: 1 });
     let steps = steps.into();
     Operation::Transact { steps }
 }
@@ -47,10 +44,7 @@ async fn pay(client: &Client, node: u16) {
 async fn data_survives_the_replacement_of_every_disk() {
     let directory = TestDir::new("shards-rejoin");
     let mut cluster = Cluster::bootstrap_with(&directory, "twophase", "shards = 4");
-    wait_for_all_nodes(&cluster, "knows leaders", |status| {
-        !status["leader"].is_null()
-    })
-    .await;
+    wait_for_all_nodes(&cluster, "knows leaders", |status| !status["leader"].is_null()).await;
     for node in 1..=3 {
         pay(&cluster.client("client"), node).await;
         cluster.kill_node(node);
@@ -65,20 +59,15 @@ async fn data_survives_the_replacement_of_every_disk() {
         voters.is_some_and(|voters| voters.len() == 3)
     };
     wait_for_all_nodes(&cluster, "knows three voters", has_three_voters).await;
-    let output = directory.expect_exit(
-        2,
-        &["members", "--config", "old/node-1.toml", "--remove", "4"],
-    );
+    let output =
+        directory.expect_exit(2, &["members", "--config", "old/node-1.toml", "--remove", "4"]);
     assert!(output.contains("node 4 is not a member"), "{output}");
 
     cluster.kill_all();
     for node in [2, 3] {
         cluster.start_node(node, crate::program().as_ref());
     }
-    wait_for_all_nodes(&cluster, "knows leaders", |status| {
-        !status["leader"].is_null()
-    })
-    .await;
+    wait_for_all_nodes(&cluster, "knows leaders", |status| !status["leader"].is_null()).await;
     let items = read(&cluster.client("client"), ACCOUNTS.map(Bytes::from).into()).await;
     let values: Vec<_> = items.into_iter().map(|item| item.value).collect();
     assert_eq!(values, vec![Some(Bytes::from("6")); ACCOUNTS.len()]);
@@ -88,15 +77,9 @@ async fn data_survives_the_replacement_of_every_disk() {
 async fn an_operator_writes_and_reads_a_key() {
     let directory = TestDir::new("shards-kv");
     let cluster = Cluster::bootstrap_with(&directory, "twophase", "shards = 4");
-    wait_for_all_nodes(&cluster, "knows leaders", |status| {
-        !status["leader"].is_null()
-    })
-    .await;
+    wait_for_all_nodes(&cluster, "knows leaders", |status| !status["leader"].is_null()).await;
     let run_kv = |status, args: &[&str]| {
-        directory.expect_exit(
-            status,
-            &[&["kv", "--config", "old/node-1.toml"], args].concat(),
-        )
+        directory.expect_exit(status, &[&["kv", "--config", "old/node-1.toml"], args].concat())
     };
     assert!(run_kv(1, &["colour"]).contains("`colour` has no value"));
     assert!(run_kv(0, &["colour", "blue"]).contains("written as transaction "));
@@ -119,10 +102,7 @@ async fn backup_under_load_is_consistent_and_restores_to_another_shard_count() {
     let mut session = old_cluster.client("client").session(TIMEOUT).await.unwrap();
     let filler_keys: Vec<Bytes> = (0..200).map(|key| format!("key {key}").into()).collect();
     let value_for = |key: &Bytes| Bytes::from(key.repeat(200));
-    let puts = filler_keys.iter().map(|key| Step::Put {
-        key: key.clone(),
-        value: value_for(key),
-    });
+    let puts = filler_keys.iter().map(|key| Step::Put { key: key.clone(), value: value_for(key) });
     let steps = puts.chain([Step::Delete { key: "gone".into() }]).collect();
     for operation in [Operation::Transact { steps }, payment()] {
         session.call(kv::encode(&operation)).await.unwrap();
@@ -136,63 +116,35 @@ async fn backup_under_load_is_consistent_and_restores_to_another_shard_count() {
     let config_args = ["--config", "old/node-1.toml"];
     let output = run(
         0,
-        &[
-            &["backup", "shards.backup", "--per-second", "400KiB"],
-            &config_args[..],
-        ]
-        .concat(),
+        &[&["backup", "shards.backup", "--per-second", "400KiB"], &config_args[..]].concat(),
     );
     assert!(output.contains("206 keys of the 4 shards"), "{output}");
     assert!(!payment_task.is_finished(), "a payment has failed");
     payment_task.abort();
-    let output = run(
-        2,
-        &[&["restore", "shards.backup"], &config_args[..]].concat(),
-    );
+    let output = run(2, &[&["restore", "shards.backup"], &config_args[..]].concat());
     assert!(output.contains("has keys already"), "{output}");
     old_cluster.kill_all();
 
     assert!(run(0, &["backup", "--verify", "shards.backup"]).contains("is whole"));
     let intact_bytes = fs::read(directory.0.join("shards.backup")).unwrap();
-    fs::write(
-        directory.0.join("cut.backup"),
-        &intact_bytes[..intact_bytes.len() / 2],
-    )
-    .unwrap();
+    fs::write(directory.0.join("cut.backup"), &intact_bytes[..intact_bytes.len() / 2]).unwrap();
     assert!(run(1, &["backup", "--verify", "cut.backup"]).contains("ends early"));
     let addresses = free_addresses(3);
     let address_list = join_addresses(&addresses);
     assert!(
-        run(
-            2,
-            &["restore", "shards.backup", "new", "--at", &address_list]
-        )
-        .contains("--shards 4")
+        run(2, &["restore", "shards.backup", "new", "--at", &address_list]).contains("--shards 4")
     );
     run(0, &["found", "new", "--shards", "3", "--at", &address_list]);
     let new_cluster = Cluster::start(directory.0.join("new"), addresses);
-    wait_for_all_nodes(&new_cluster, "knows leaders", |status| {
-        !status["leader"].is_null()
-    })
-    .await;
+    wait_for_all_nodes(&new_cluster, "knows leaders", |status| !status["leader"].is_null()).await;
     run(2, &["restore", "cut.backup", "--config", "new/node-2.toml"]);
-    run(
-        0,
-        &["restore", "shards.backup", "--config", "new/node-2.toml"],
-    );
+    run(0, &["restore", "shards.backup", "--config", "new/node-2.toml"]);
     let client = new_cluster.client("client");
     let accounts = read(&client, ACCOUNTS.map(Bytes::from).into()).await;
     let is_equal = |item: &Item| item.value.is_some() && item.value == accounts[0].value;
     assert!(accounts.iter().all(is_equal), "{accounts:?}");
     let values = read(&client, filler_keys.clone()).await.into_iter();
-    assert!(
-        values
-            .map(|item| item.value)
-            .eq(filler_keys.iter().map(|key| Some(value_for(key))))
-    );
+    assert!(values.map(|item| item.value).eq(filler_keys.iter().map(|key| Some(value_for(key)))));
     let deleted_item = &read(&client, vec!["gone".into()]).await[0];
-    assert!(
-        deleted_item.version.is_some() && deleted_item.value.is_none(),
-        "{deleted_item:?}"
-    );
+    assert!(deleted_item.version.is_some() && deleted_item.value.is_none(), "{deleted_item:?}");
 }

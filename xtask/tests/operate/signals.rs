@@ -47,10 +47,7 @@ fn sigterm_ends_a_starting_command_that_is_the_first_process_of_a_container() {
         unshare.args(["--user", "--pid", "--fork", "--kill-child", program]);
         unshare
     };
-    if !in_container("true")
-        .status()
-        .is_ok_and(|exit_status| exit_status.success())
-    {
+    if !in_container("true").status().is_ok_and(|exit_status| exit_status.success()) {
         // Bypass the output capture, so that the gate sees the line.
         let skip_message =
             "test pid-namespace is skipped: this user cannot create a PID namespace\n";
@@ -61,24 +58,14 @@ fn sigterm_ends_a_starting_command_that_is_the_first_process_of_a_container() {
         let file = directory.0.join(command);
         make_pipe(&file);
         let mut container_command = in_container(crate::program());
-        let mut unshare = container_command
-            .args([command, "--config"])
-            .arg(&file)
-            .spawn()
-            .unwrap();
+        let mut unshare = container_command.args([command, "--config"]).arg(&file).spawn().unwrap();
         let _pipe = File::options().write(true).open(&file).unwrap();
         let parent_pid_line = format!("PPid:\t{}\n", unshare.id());
         let proc_entry = fs::read_dir("/proc").unwrap().flatten().find(|process| {
             let status = fs::read_to_string(process.path().join("status"));
             status.is_ok_and(|status| status.contains(&parent_pid_line))
         });
-        let child_pid = proc_entry
-            .unwrap()
-            .file_name()
-            .to_str()
-            .unwrap()
-            .parse()
-            .unwrap();
+        let child_pid = proc_entry.unwrap().file_name().to_str().unwrap().parse().unwrap();
         kill_process(Pid::from_raw(child_pid).unwrap(), Signal::TERM).unwrap();
         let deadline = std::time::Instant::now() + super::cluster::TIMEOUT;
         while unshare.try_wait().unwrap().is_none() && std::time::Instant::now() < deadline {

@@ -22,10 +22,7 @@ fn the_manual_copies_all_nodes_and_overwrites_no_data() {
         let address_list = join_addresses(&free_addresses(3));
         directory.expect_exit(0, &["found", "cluster", "--at", &address_list]);
         let mut shell = Command::new("/bin/sh");
-        let script_output = shell
-            .args(["-c", &script])
-            .current_dir(&directory.0)
-            .output();
+        let script_output = shell.args(["-c", &script]).current_dir(&directory.0).output();
         String::from_utf8(script_output.unwrap().stdout).unwrap()
     };
     let systemctl_calls = bootstrap_and_copy();

@@ -81,10 +81,7 @@ impl Resource for YesVoter {
             }
             Event::Commit { transaction, .. } | Event::Abort { transaction } => {
                 let kept_by_resource = Kept::Resource;
-                state.send(vec![Request::Done {
-                    transaction,
-                    kept: kept_by_resource,
-                }]);
+                state.send(vec![Request::Done { transaction, kept: kept_by_resource }]);
             }
             _ => {}
         }
@@ -124,10 +121,7 @@ fn settings(dir: &ClusterDir, node: NodeId) -> node::Settings<TwoPhase> {
     let mut settings = dir.settings::<TwoPhase>(node).unwrap();
     settings.durability = Durability::Fsync {
         dir: dir.data(node),
-        options: wal::Options {
-            segment_bytes: 1 << 20,
-            ..wal::Options::default()
-        },
+        options: wal::Options { segment_bytes: 1 << 20, ..wal::Options::default() },
     };
     // Only the test resolves the transaction, however slow the machine is: the coordinator never
     // gives up, and an in-doubt participant does not query the one that has not voted, which would
@@ -150,13 +144,7 @@ async fn an_operator_lists_and_settles_transactions_in_doubt() {
         start(&dir, SLOW_PARTICIPANT, slow_voter.clone()).await,
     ];
     let run = |args: &[&str]| {
-        let command = [
-            "transactions",
-            "--cluster",
-            "bank",
-            "--at",
-            &address_list[..],
-        ];
+        let command = ["transactions", "--cluster", "bank", "--at", &address_list[..]];
         block_in_place(|| directory.run(&[&command, args].concat()))
     };
     let wait_until_listed = |text: &str| {
@@ -198,10 +186,7 @@ async fn an_operator_lists_and_settles_transactions_in_doubt() {
     let message = expect_exit(2, settle(&commit_arg, "3"));
     assert!(message.contains("node 3 is not in doubt"), "{message}");
     let message = expect_exit(2, settle(&commit_arg, "2"));
-    assert!(
-        message.contains("node 1 has not decided it yet"),
-        "{message}"
-    );
+    assert!(message.contains("node 1 has not decided it yet"), "{message}");
     let coordinator_lost_args = ["--settle", &commit_arg, "--node", "2", "--coordinator-lost"];
     let message = expect_exit(0, run(&coordinator_lost_args));
     assert!(message.starts_with("node 2 commits "), "{message}");
@@ -237,13 +222,7 @@ async fn an_operator_lists_and_settles_the_transfers_of_the_server() {
         start(&dir, SLOW_PARTICIPANT, slow_voter.clone()).await,
     ];
     let run = |args: &[&str]| {
-        let command = [
-            "transactions",
-            "--cluster",
-            "bank",
-            "--at",
-            &address_list[..],
-        ];
+        let command = ["transactions", "--cluster", "bank", "--at", &address_list[..]];
         let output = block_in_place(|| directory.run(&[&command, args].concat()));
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };
@@ -258,23 +237,15 @@ async fn an_operator_lists_and_settles_the_transfers_of_the_server() {
         }
     };
 
-    let update = |(node, delta)| Update {
-        node,
-        account: 1,
-        delta,
-    };
+    let update = |(node, delta)| Update { node, account: 1, delta };
     let transfer = kv::encode(&Operation::Transfer {
         age: 1,
-        updates: [(FAST_PARTICIPANT, -5), (SLOW_PARTICIPANT, 5)]
-            .map(update)
-            .into(),
+        updates: [(FAST_PARTICIPANT, -5), (SLOW_PARTICIPANT, 5)].map(update).into(),
         note: Default::default(),
     });
     let client = dir.client().unwrap();
     let commit_task = tokio::spawn(async move {
-        client
-            .call_at(COORDINATOR, ClientId(1), Sequence(1), transfer, TIMEOUT)
-            .await
+        client.call_at(COORDINATOR, ClientId(1), Sequence(1), transfer, TIMEOUT).await
     });
     let row = wait_until_listed("node 1 or node 3");
     let transaction = row.split_whitespace().nth(1).unwrap();

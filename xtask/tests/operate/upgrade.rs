@@ -89,10 +89,7 @@ fn build_release(commit: &str) -> PathBuf {
     assert!(unpack_status.unwrap().success() && archive.wait().unwrap().success());
     let mut cargo = Command::new(env!("CARGO"));
     let cargo = cargo.args(["build", "--locked", "--package", "xtask", "--target-dir"]);
-    let build_status = cargo
-        .arg(directory.join("target"))
-        .current_dir(&source)
-        .status();
+    let build_status = cargo.arg(directory.join("target")).current_dir(&source).status();
     assert!(build_status.unwrap().success());
     directory.join("target/debug/xtask")
 }
@@ -108,21 +105,14 @@ fn prepare_old_cluster(
     let dir = directory.0.join("old");
     let run = |args: &[&str]| {
         let mut command = Command::new(old_binary);
-        let output = command
-            .args(args)
-            .current_dir(&directory.0)
-            .output()
-            .unwrap();
+        let output = command.args(args).current_dir(&directory.0).output().unwrap();
         assert!(output.status.success(), "{args:?}: {output:?}");
     };
     run(&["certs", "old"]);
     let addresses = free_addresses(3);
     let mut peer_sections = String::new();
     for (node, address) in (1..).zip(&addresses) {
-        let _ = write!(
-            peer_sections,
-            "[[peer]]\nnode = {node}\naddress = \"{address}\"\n"
-        );
+        let _ = write!(peer_sections, "[[peer]]\nnode = {node}\naddress = \"{address}\"\n");
     }
     for (node, address) in (1..).zip(&addresses) {
         // Small snapshots, so that both releases take and send some.
@@ -132,12 +122,7 @@ fn prepare_old_cluster(
              authority = \"ca.pem\"\n{peer_sections}"
         );
         fs::write(dir.join(format!("node-{node}.toml")), text).unwrap();
-        run(&[
-            "node",
-            "--format",
-            "--config",
-            &format!("old/node-{node}.toml"),
-        ]);
+        run(&["node", "--format", "--config", &format!("old/node-{node}.toml")]);
     }
     (dir, addresses)
 }
@@ -211,10 +196,7 @@ async fn upgrade_under_load(algorithm: &str) {
         upgrade_node(&mut cluster, node, &load).await;
     }
     let write_count = load.finish().await;
-    assert_eq!(
-        verify_keys(&cluster.client("client"), write_count).await,
-        write_count
-    );
+    assert_eq!(verify_keys(&cluster.client("client"), write_count).await, write_count);
     println!("{algorithm}: {write_count} writes while every node was replaced, none failed");
 }
 
@@ -250,10 +232,7 @@ async fn nodes_of_paxos_are_upgraded_one_at_a_time_and_no_request_fails() {
         load.wait_for_writes(100).await;
     }
     let write_count = load.finish().await;
-    assert_eq!(
-        verify_keys(&cluster.client("client"), write_count).await,
-        write_count
-    );
+    assert_eq!(verify_keys(&cluster.client("client"), write_count).await, write_count);
 }
 
 /// The history of several clients, and the number of operations that each has completed.
@@ -268,11 +247,7 @@ impl HistoryRecorder {
     async fn run_client(self: Arc<Self>, client: net_quic::Client, id: u16, started_at: Instant) {
         let now = || Time::ZERO + started_at.elapsed();
         for sequence in 1..u64::MAX {
-            let owner = if sequence % 8 < 6 {
-                u64::from(id)
-            } else {
-                1 + sequence % 3
-            };
+            let owner = if sequence % 8 < 6 { u64::from(id) } else { 1 + sequence % 3 };
             let (key, value) = (owner.to_string().into(), format!("{id}/{sequence}").into());
             let operation = match sequence % 8 {
                 7 => kv::Operation::Get { key },
@@ -280,20 +255,11 @@ impl HistoryRecorder {
             };
             let body = kv::encode(&operation);
             let pending_operation =
-                self.history
-                    .lock()
-                    .unwrap()
-                    .invoke(id.into(), now(), operation);
-            match client
-                .call(ClientId(id.into()), Sequence(sequence), body, TIMEOUT)
-                .await
-            {
+                self.history.lock().unwrap().invoke(id.into(), now(), operation);
+            match client.call(ClientId(id.into()), Sequence(sequence), body, TIMEOUT).await {
                 Ok(Answer::Done(result)) => {
                     let outcome = kv::Outcome::decode(result).unwrap();
-                    self.history
-                        .lock()
-                        .unwrap()
-                        .answer(pending_operation, now(), outcome);
+                    self.history.lock().unwrap().answer(pending_operation, now(), outcome);
                     self.completed_counts[usize::from(id) - 1].fetch_add(1, SeqCst);
                 }
                 Ok(Answer::Refused(_)) => self.history.lock().unwrap().refuse(pending_operation),
@@ -338,9 +304,7 @@ async fn sticky_paxos_takes_effect_with_the_last_upgraded_node_and_stays_lineari
         })
     };
     let is_connected = |status: &serde_json::Value| {
-        status["connected"]
-            .as_array()
-            .is_some_and(|peers| peers.len() == 2)
+        status["connected"].as_array().is_some_and(|peers| peers.len() == 2)
     };
     recorder.wait_for_progress().await;
     // Node 1 restarts a second time, to show its log while node 3 still runs the old release.
@@ -383,12 +347,8 @@ async fn upgrade_groups_under_load(algorithm: &str) {
         return;
     };
     let directory = TestDir::new(&format!("upgrade-groups-{algorithm}"));
-    let mut cluster = bootstrap_with(
-        &directory,
-        old_binary,
-        algorithm,
-        &format!("groups = {GROUP_COUNT}"),
-    );
+    let mut cluster =
+        bootstrap_with(&directory, old_binary, algorithm, &format!("groups = {GROUP_COUNT}"));
     let groups = || (1..=GROUP_COUNT).map(GroupId);
     // A node rejects requests for a group that it has not started yet.
     for (node, group) in (1..=3).flat_map(|node| groups().map(move |group| (node, group))) {
@@ -397,9 +357,7 @@ async fn upgrade_groups_under_load(algorithm: &str) {
     // The other groups are idle during the upgrade, and must work afterwards.
     let client = cluster.client("client");
     let busy_groups = || groups().step_by(4);
-    let loads: Vec<_> = busy_groups()
-        .map(|group| Load::start(client.group(group)))
-        .collect();
+    let loads: Vec<_> = busy_groups().map(|group| Load::start(client.group(group))).collect();
     let await_writes = async |write_count| {
         for load in &loads {
             load.wait_for_writes(write_count).await;
@@ -422,10 +380,7 @@ async fn upgrade_groups_under_load(algorithm: &str) {
     }
     let total_writes: u64 = write_counts.iter().sum();
     for (group, write_count) in busy_groups().zip(write_counts) {
-        assert_eq!(
-            verify_keys(&client.group(group), write_count).await,
-            write_count
-        );
+        assert_eq!(verify_keys(&client.group(group), write_count).await, write_count);
     }
     for group in groups() {
         let load = Load::with_key_prefix(client.group(group), "after");
@@ -461,19 +416,14 @@ async fn nodes_with_shards_are_upgraded_one_at_a_time_and_no_request_fails() {
         cluster.stop_node(node);
         load.wait_for_writes(5).await;
         cluster.start_node(node, crate::program().as_ref());
-        wait_for_all_nodes(&cluster, "knows all leaders", |status| {
-            !status["leader"].is_null()
-        })
-        .await;
+        wait_for_all_nodes(&cluster, "knows all leaders", |status| !status["leader"].is_null())
+            .await;
         load.wait_for_writes(10).await;
     }
     let write_count = load.finish().await;
     let items = read(&cluster.client("client"), ACCOUNTS.map(Bytes::from).into()).await;
     let balances: Vec<_> = items.into_iter().map(|item| item.value).collect();
-    assert_eq!(
-        balances,
-        vec![Some(Bytes::from(write_count.to_string())); ACCOUNTS.len()]
-    );
+    assert_eq!(balances, vec![Some(Bytes::from(write_count.to_string())); ACCOUNTS.len()]);
     println!("shards: {write_count} transactions while every node was replaced, none failed");
 }
 
@@ -486,11 +436,7 @@ async fn a_blank_node_bootstraps_with_nodes_of_the_earlier_release() {
     let directory = TestDir::new("upgrade-bootstrap");
     let (dir, addresses) = prepare_old_cluster(&directory, old_binary, "raft", "");
     let mut cluster = Cluster::stopped(dir, addresses);
-    for (node, program) in [
-        (1, old_binary),
-        (2, crate::program().as_ref()),
-        (3, old_binary),
-    ] {
+    for (node, program) in [(1, old_binary), (2, crate::program().as_ref()), (3, old_binary)] {
         cluster.start_node(node, program);
     }
     let load = Load::start(cluster.client("client"));
@@ -523,10 +469,7 @@ async fn roll_back_under_load(algorithm: &str) {
     }
     upgrade_node(&mut cluster, 3, &load).await;
     let write_count = load.finish().await;
-    assert_eq!(
-        verify_keys(&cluster.client("client"), write_count).await,
-        write_count
-    );
+    assert_eq!(verify_keys(&cluster.client("client"), write_count).await, write_count);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

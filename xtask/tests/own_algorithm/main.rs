@@ -34,24 +34,15 @@ const FORGET_LOG_VARIABLE: &str = "PRIMARY_BACKUP_FORGETS";
 const DIVERGE_VARIABLE: &str = "PRIMARY_BACKUP_DIVERGES";
 
 fn main() -> ExitCode {
-    if env::args()
-        .nth(1)
-        .is_some_and(|arg| COMMANDS.contains(&arg.as_str()))
-    {
+    if env::args().nth(1).is_some_and(|arg| COMMANDS.contains(&arg.as_str())) {
         FORGET_LOG_ON_START.store(env::var_os(FORGET_LOG_VARIABLE).is_some(), Relaxed);
         DIVERGES.store(env::var_os(DIVERGE_VARIABLE).is_some(), Relaxed);
         return xtask::run::<TestRegistry>();
     }
     let tests = [
         Trial::test("a_study_includes_it", study_includes_the_algorithm),
-        Trial::test(
-            "cost_sheet_includes_the_algorithm",
-            cost_sheet_includes_the_algorithm,
-        ),
-        Trial::test(
-            "simulator_checks_the_invariants",
-            simulator_checks_the_invariants,
-        ),
+        Trial::test("cost_sheet_includes_the_algorithm", cost_sheet_includes_the_algorithm),
+        Trial::test("simulator_checks_the_invariants", simulator_checks_the_invariants),
         Trial::test(
             "algorithm_runs_on_real_nodes_and_is_reported",
             algorithm_runs_on_real_nodes_and_is_reported,
@@ -60,14 +51,8 @@ fn main() -> ExitCode {
             "acknowledged_writes_that_are_lost_fail_the_check",
             acknowledged_writes_that_are_lost_fail_the_check,
         ),
-        Trial::test(
-            "simulator_checks_the_contract",
-            simulator_checks_the_contract,
-        ),
-        Trial::test(
-            "its_name_is_listed",
-            unknown_algorithm_error_lists_the_registry,
-        ),
+        Trial::test("simulator_checks_the_contract", simulator_checks_the_contract),
+        Trial::test("its_name_is_listed", unknown_algorithm_error_lists_the_registry),
     ];
     libtest_mimic::run(&Arguments::from_args(), tests.into()).exit_code()
 }
@@ -169,10 +154,7 @@ fn study_includes_the_algorithm() -> Result<(), Failed> {
     ))?;
     let json: serde_json::Value = serde_json::from_str(&stdout)?;
     let answer = json["answers"]["latency"].as_str().ok_or("no answer")?;
-    assert!(
-        answer.contains("primarybackup") && answer.contains("raft"),
-        "{answer}"
-    );
+    assert!(answer.contains("primarybackup") && answer.contains("raft"), "{answer}");
     Ok(())
 }
 

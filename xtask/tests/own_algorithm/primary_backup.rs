@@ -101,11 +101,7 @@ impl PrimaryBackup {
     }
 
     fn start(&self, effects: &mut Effects<Self>) {
-        let voter = |node| Member {
-            node,
-            disk: DiskId::default(),
-            context: Bytes::new(),
-        };
+        let voter = |node| Member { node, disk: DiskId::default(), context: Bytes::new() };
         let members = Box::new(Membership {
             voters: self.members.iter().map(voter).collect(),
             ..Membership::default()
@@ -119,10 +115,7 @@ impl PrimaryBackup {
     }
 
     fn report_leader(&self, effects: &mut Effects<Self>) {
-        effects.emit(Event::LeaderChanged {
-            epoch: self.epoch,
-            leader: Some(self.primary()),
-        });
+        effects.emit(Event::LeaderChanged { epoch: self.epoch, leader: Some(self.primary()) });
     }
 
     fn send_heartbeats(&self, effects: &mut Effects<Self>) {
@@ -143,11 +136,7 @@ impl PrimaryBackup {
             Request::Propose { token, commands } => {
                 let run = commands.place(self.log.next_place(self.epoch));
                 if let Some(token) = token {
-                    effects.emit(Event::Appended {
-                        token,
-                        first: run.first(),
-                        epoch: self.epoch,
-                    });
+                    effects.emit(Event::Appended { token, first: run.first(), epoch: self.epoch });
                 }
                 self.append(run, effects);
             }
@@ -155,10 +144,9 @@ impl PrimaryBackup {
                 effects.emit(rejected(Some(token), Reason::NotLeader { hint }));
             }
             // This log contains every committed entry, because no other node appends.
-            Request::Read { token } => effects.emit(Event::ReadReady {
-                token,
-                index: self.log.last(),
-            }),
+            Request::Read { token } => {
+                effects.emit(Event::ReadReady { token, index: self.log.last() })
+            }
             Request::ChangeMembers { token, .. } | Request::TransferLeadership { token, .. } => {
                 effects.emit(rejected(Some(token), Reason::Impossible));
             }
@@ -216,9 +204,7 @@ impl Protocol for PrimaryBackup {
         records: impl IntoIterator<Item = (Lsn, Record)>,
     ) -> Result<Self, RecoverError> {
         let mut log = Tail::after(Index::ZERO, Epoch::ZERO);
-        let records = records
-            .into_iter()
-            .filter(|_| !FORGET_LOG_ON_START.load(Relaxed));
+        let records = records.into_iter().filter(|_| !FORGET_LOG_ON_START.load(Relaxed));
         for (lsn, Record::Entries { run }) in records {
             if run.first() != log.last().next() {
                 let reason = "entries are missing before it";
@@ -226,10 +212,7 @@ impl Protocol for PrimaryBackup {
             }
             log.append(run);
         }
-        let backup = BackupProgress {
-            last_sent: log.last(),
-            ..BackupProgress::default()
-        };
+        let backup = BackupProgress { last_sent: log.last(), ..BackupProgress::default() };
         let mut this = Self {
             node,
             members,
@@ -393,11 +376,7 @@ impl Invariants<PrimaryBackup> for OneSequence {
     const PROPERTIES: &'static [&'static str] = &["one_sequence"];
 
     fn new(_: &(Members, NodeId)) -> Self {
-        Self {
-            entries: BTreeMap::new(),
-            leader_epoch: Epoch::ZERO,
-            check_counts: [0],
-        }
+        Self { entries: BTreeMap::new(), leader_epoch: Epoch::ZERO, check_counts: [0] }
     }
 
     fn durable(&mut self, node: NodeId, record: &Record) -> Result<(), Violation> {
@@ -414,10 +393,7 @@ impl Invariants<PrimaryBackup> for OneSequence {
             Event::Committed(run) if !DIVERGES.load(Relaxed) => self.check_run(node, run),
             // The primary announces its leadership once per incarnation.
             Event::LeaderChanged { epoch, leader } if *leader == Some(node) => {
-                assert!(
-                    *epoch > self.leader_epoch,
-                    "it has led under {epoch} before"
-                );
+                assert!(*epoch > self.leader_epoch, "it has led under {epoch} before");
                 self.leader_epoch = *epoch;
                 Ok(())
             }

@@ -28,9 +28,7 @@ fn is_per_group(expression: &str) -> bool {
     let is_per_node = |metric: &str| PER_NODE_METRICS.iter().any(|name| metric.starts_with(name));
     let aggregations = ["without (group)", "sum by ("];
     !metrics.all(is_per_node)
-        && !aggregations
-            .iter()
-            .any(|aggregation| expression.contains(aggregation))
+        && !aggregations.iter().any(|aggregation| expression.contains(aggregation))
 }
 
 #[test]
@@ -51,14 +49,9 @@ fn per_group_alerts_name_the_group() {
 #[test]
 fn lost_nodes_are_detected_from_the_voter_count() {
     let alerts = read("docs/operating/alerts.yml");
-    let (_, alert) = alerts
-        .split_once("- alert: ConsensusNoFailureLeft\n")
-        .expect("it is there");
+    let (_, alert) = alerts.split_once("- alert: ConsensusNoFailureLeft\n").expect("it is there");
     let (expression, _) = alert.split_once("labels:").expect("it has labels");
-    assert!(
-        expression.contains("consensus_members{kind=\"voter\"}"),
-        "{expression}"
-    );
+    assert!(expression.contains("consensus_members{kind=\"voter\"}"), "{expression}");
 }
 
 #[test]
@@ -70,11 +63,7 @@ fn the_dashboard_adds_up_the_groups_of_a_node() {
     for panel in panels {
         for target in panel["targets"].as_array().into_iter().flatten() {
             let expression = target["expr"].as_str().expect("it has one");
-            assert!(
-                !is_per_group(expression),
-                "{}: {expression}",
-                panel["title"]
-            );
+            assert!(!is_per_group(expression), "{}: {expression}", panel["title"]);
             // The value is negative after expiry, which must still be visible.
             let is_time_to_expiry = expression.ends_with("- time()");
             let defaults = &panel["fieldConfig"]["defaults"];
@@ -100,16 +89,9 @@ fn every_alert_reads_known_metrics_and_has_instructions() {
         let end = rest.find(|character: char| !character.is_ascii_lowercase() && character != '_');
         let metric_name = &rest[..end.unwrap_or(rest.len())];
         let name_patterns = [format!("`{metric_name}`"), format!("`{metric_name}{{")];
-        assert!(
-            name_patterns
-                .iter()
-                .any(|pattern| metrics.contains(pattern)),
-            "{metric_name}"
-        );
+        assert!(name_patterns.iter().any(|pattern| metrics.contains(pattern)), "{metric_name}");
     }
-    let alert_names = alerts
-        .lines()
-        .filter_map(|line| line.trim().strip_prefix("- alert: "));
+    let alert_names = alerts.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
     let alert_names: Vec<_> = alert_names.collect();
     assert!(alert_names.len() > 10, "{alert_names:?}");
     for name in alert_names {

@@ -28,21 +28,10 @@ fn cargo_tree(package: &str, format: &str) -> String {
     let output = Command::new(cargo)
         .current_dir(root())
         .args(["tree", "--offline", "--locked", "--package", package])
-        .args([
-            "--edges",
-            "normal,build",
-            "--prefix",
-            "none",
-            "--format",
-            format,
-        ])
+        .args(["--edges", "normal,build", "--prefix", "none", "--format", format])
         .output()
         .expect("cargo can be run");
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).expect("names of packages are text")
 }
 
@@ -72,14 +61,9 @@ fn packages() -> Vec<String> {
 fn workspace_dependencies(member: &str, tables: &[&str]) -> BTreeSet<String> {
     let manifest = manifest(member);
     let tables = tables.iter().filter_map(|table| manifest.get(*table));
-    let names = tables
-        .filter_map(toml::Value::as_table)
-        .flat_map(toml::Table::keys);
+    let names = tables.filter_map(toml::Value::as_table).flat_map(toml::Table::keys);
     let packages = packages();
-    names
-        .filter(|name| packages.contains(name))
-        .cloned()
-        .collect()
+    names.filter(|name| packages.contains(name)).cloned().collect()
 }
 
 #[test]
@@ -116,11 +100,7 @@ fn protocols_depend_only_on_the_core() {
         {
             dependencies.remove("raft");
         }
-        assert_eq!(
-            dependencies,
-            BTreeSet::from(["consensus-core".to_owned()]),
-            "of {protocol}"
-        );
+        assert_eq!(dependencies, BTreeSet::from(["consensus-core".to_owned()]), "of {protocol}");
     }
 }
 
@@ -143,15 +123,9 @@ fn the_server_contains_no_benchmark_simulator_or_attack() {
         assert!(!matches!(name, Some("bench" | "plotters")), "{line}");
         let mut features = features.unwrap_or_default().split(',');
         let forbidden_features = ["sim", "model", "check", "faults", "hostile"];
-        assert!(
-            !features.any(|name| forbidden_features.contains(&name)),
-            "{line}"
-        );
+        assert!(!features.any(|name| forbidden_features.contains(&name)), "{line}");
     }
-    assert!(
-        dependencies.contains(" monitor\n"),
-        "features are listed: {dependencies}"
-    );
+    assert!(dependencies.contains(" monitor\n"), "features are listed: {dependencies}");
 }
 
 #[test]
@@ -159,10 +133,7 @@ fn protocol_reaches_no_clock_socket_thread_or_random_source() {
     for protocol in protocols() {
         let dependencies = transitive_dependencies(&protocol);
         for forbidden in FORBIDDEN_PROTOCOL_DEPENDENCIES {
-            assert!(
-                !dependencies.contains(forbidden),
-                "{protocol} reaches {forbidden}"
-            );
+            assert!(!dependencies.contains(forbidden), "{protocol} reaches {forbidden}");
         }
         assert!(
             dependencies.len() <= PROTOCOL_DEPENDENCIES_MAX,
@@ -179,10 +150,7 @@ fn protocols_are_no_std_and_forbid_unsafe_code() {
         let file = root().join(&protocol).join("src/lib.rs");
         let text = fs::read_to_string(file).expect(&protocol);
         for attribute in ["#![no_std]", "#![forbid(unsafe_code)]"] {
-            assert!(
-                text.lines().any(|line| line == attribute),
-                "{protocol} lacks {attribute}"
-            );
+            assert!(text.lines().any(|line| line == attribute), "{protocol} lacks {attribute}");
         }
     }
 }
@@ -209,17 +177,8 @@ fn measured_nodes_call_no_unoptimised_code() {
     assert_eq!(profile.get("opt-level"), None, "the default is 3");
     let dependencies = &transitive_dependencies("bench") & &BTreeSet::from_iter(packages());
     assert!(dependencies.contains("consensus-node-core"));
-    let hot_packages = [
-        "*",
-        "bench",
-        "bytes",
-        "crc32c",
-        "quinn",
-        "quinn-proto",
-        "ring",
-        "rustls",
-        "tokio",
-    ];
+    let hot_packages =
+        ["*", "bench", "bytes", "crc32c", "quinn", "quinn-proto", "ring", "rustls", "tokio"];
     for (name, table) in profile["package"].as_table().expect("a table") {
         let is_hot = dependencies.contains(name) || hot_packages.contains(&name.as_str());
         let opt_level = table["opt-level"].as_integer();

@@ -12,22 +12,14 @@ const EARLY_CALLS: [&str; 2] = ["send_early(", "emit_early("];
 fn reason_variables(text: &str) -> Vec<String> {
     let matches = text.match_indices("= Early::");
     let prefixes = matches.map(|(offset, _)| text[..offset].trim_end().trim_end_matches(": Early"));
-    let words = prefixes.filter_map(|text| {
-        text.rsplit(|c: char| c != '_' && !c.is_alphanumeric())
-            .next()
-    });
-    words
-        .filter(|word| !word.is_empty())
-        .map(str::to_owned)
-        .collect()
+    let words =
+        prefixes.filter_map(|text| text.rsplit(|c: char| c != '_' && !c.is_alphanumeric()).next());
+    words.filter(|word| !word.is_empty()).map(str::to_owned).collect()
 }
 
 /// Line numbers of the calls in `text` without a spelt reason, from 1.
 fn lines_without_reason(text: &str, reason_names: &[String]) -> Vec<usize> {
-    let text: String = text
-        .lines()
-        .map(|line| format!("{}\n", strip_comment(line)))
-        .collect();
+    let text: String = text.lines().map(|line| format!("{}\n", strip_comment(line))).collect();
     let mut violations = Vec::new();
     for call in EARLY_CALLS {
         for (start, _) in text.match_indices(call) {
@@ -35,9 +27,8 @@ fn lines_without_reason(text: &str, reason_names: &[String]) -> Vec<usize> {
                 continue;
             }
             let arguments = call_arguments(&text[start + call.len()..]);
-            let uses_reason_variable = reason_names
-                .iter()
-                .any(|name| arguments.contains(name.as_str()));
+            let uses_reason_variable =
+                reason_names.iter().any(|name| arguments.contains(name.as_str()));
             if !uses_reason_variable && !arguments.contains("Early::") {
                 violations.push(text[..start].matches('\n').count() + 1);
             }
@@ -67,10 +58,8 @@ fn every_early_call_spells_its_reason() {
     for protocol in protocols() {
         let files = rust_files(&root().join(protocol).join("src"));
         let read = |file| fs::read_to_string(file).expect("it was found");
-        let reason_names: Vec<_> = files
-            .iter()
-            .flat_map(|file| reason_variables(&read(file)))
-            .collect();
+        let reason_names: Vec<_> =
+            files.iter().flat_map(|file| reason_variables(&read(file))).collect();
         for file in &files {
             let line_numbers = lines_without_reason(&read(file), &reason_names);
             assert!(
@@ -88,10 +77,7 @@ fn the_search_distinguishes_calls_with_and_without_a_reason() {
     assert!(violations("e.send_early(to, f(x), Early::QuorumHolds);").is_empty());
     assert!(violations("fn send_early(&mut self, why: Early) {}").is_empty());
     assert!(violations("// e.send_early(to, x, why)").is_empty());
-    assert_eq!(
-        violations("x\ne.emit_early(x, why); Early::QuorumHolds"),
-        [2]
-    );
+    assert_eq!(violations("x\ne.emit_early(x, why); Early::QuorumHolds"), [2]);
     let with_constant = "const MINE: Early = Early::Authority(Lsn::ZERO);\ne.emit_early(x, MINE);";
     assert!(lines_without_reason(with_constant, &reason_variables(with_constant)).is_empty());
     assert_eq!(violations(with_constant), [2]);

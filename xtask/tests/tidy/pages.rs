@@ -81,10 +81,7 @@ fn every_page_that_a_file_names_exists() {
         for rest in text.split("docs/").skip(1) {
             let mut words = rest.split(|c: char| !c.is_alphanumeric() && !"/-_.".contains(c));
             let page = words.next().unwrap_or_default().trim_end_matches('.');
-            if Path::new(page)
-                .extension()
-                .is_some_and(|extension| extension == "md")
-            {
+            if Path::new(page).extension().is_some_and(|extension| extension == "md") {
                 let exists = root().join("docs").join(page).exists();
                 assert!(exists, "{}: there is no page {page}", file.display());
                 checked_count += 1;
@@ -107,17 +104,11 @@ fn every_page_with_rust_samples_is_a_doc_test() {
         if lines.any(|line| line.starts_with("```rust") && !line.contains("ignore")) {
             let name = page.strip_prefix(root()).expect("it is in the repository");
             let name = name.display();
-            assert!(
-                included_pages.contains(&format!("../../{name}\"")),
-                "{name}"
-            );
+            assert!(included_pages.contains(&format!("../../{name}\"")), "{name}");
             sample_page_count += 1;
         }
     }
-    assert!(
-        sample_page_count > 5,
-        "hardly any was found: {sample_page_count}"
-    );
+    assert!(sample_page_count > 5, "hardly any was found: {sample_page_count}");
 }
 
 /// A package contains no other page of the manual, and Cargo would take the README of the whole repository.
@@ -132,10 +123,7 @@ fn every_package_has_a_readme_of_its_own_without_links_to_other_files() {
         assert_eq!(readme, Some("README.md"), "of {member}");
         for line in prose_lines(&directory.join("README.md")) {
             let mut targets = line.split("](").skip(1);
-            assert!(
-                targets.all(|target| target.starts_with("https://")),
-                "{member}: {line}"
-            );
+            assert!(targets.all(|target| target.starts_with("https://")), "{member}: {line}");
         }
     }
 }
@@ -157,22 +145,14 @@ fn every_paper_that_comments_cite_is_listed() {
     let mut citation_count = 0;
     for file in all_rust_files() {
         let text = fs::read_to_string(&file).expect("it was found");
-        let comments = text
-            .lines()
-            .filter(|line| line.trim_start().starts_with("//"));
+        let comments = text.lines().filter(|line| line.trim_start().starts_with("//"));
         for key in comments.flat_map(|line| line.split('[').skip(1).filter_map(citation_key)) {
             let display_path = file.display();
-            assert!(
-                paper_list.contains(&format!("| [{key}] |")),
-                "{display_path}: {key}"
-            );
+            assert!(paper_list.contains(&format!("| [{key}] |")), "{display_path}: {key}");
             citation_count += 1;
         }
     }
-    assert!(
-        citation_count > 100,
-        "hardly any was found: {citation_count}"
-    );
+    assert!(citation_count > 100, "hardly any was found: {citation_count}");
 }
 
 /// The output of `cargo bench` does not explain what each benchmark measures.
@@ -198,9 +178,7 @@ fn the_manual_explains_every_group_of_benchmarks() {
 #[test]
 fn the_manual_explains_every_event_of_connections() {
     let page = fs::read_to_string(root().join("docs/reference/metrics.md")).expect("it is there");
-    let (_, table) = page
-        .split_once("\n## Connection events\n")
-        .expect("a section");
+    let (_, table) = page.split_once("\n## Connection events\n").expect("a section");
     let is_event = |name: &&str| !name.starts_with("sent_") && !name.starts_with("received_");
     for name in Counter::ALL.iter().map(|c| c.name()).filter(is_event) {
         assert!(table.contains(&format!("`{name}`")), "{name}");

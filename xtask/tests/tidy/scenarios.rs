@@ -24,8 +24,7 @@ fn parse_row(line: &str) -> Option<(&str, Vec<&str>)> {
 fn case_id(name: &str) -> Option<String> {
     let area = AREAS.iter().find(|area| {
         let rest = name.strip_prefix(**area).unwrap_or_default();
-        rest.trim_start_matches('_')
-            .starts_with(|c: char| c.is_ascii_digit())
+        rest.trim_start_matches('_').starts_with(|c: char| c.is_ascii_digit())
     })?;
     let rest = name[area.len()..].trim_start_matches('_');
     let (number, _) = rest.split_once('_')?;
@@ -82,9 +81,7 @@ fn every_case_is_explained_and_its_tests_exist() {
         .filter_map(|file| file.file_name())
         .map(|name| name.to_string_lossy().into_owned())
         .collect();
-    let test_names = functions
-        .into_iter()
-        .chain(scenario_names.iter().map(String::as_str));
+    let test_names = functions.into_iter().chain(scenario_names.iter().map(String::as_str));
     let cases: BTreeSet<String> = test_names.filter_map(case_id).collect();
     assert!(cases.len() > 100, "hardly any case was found: {cases:?}");
     for case in cases {
@@ -99,12 +96,7 @@ fn every_symbol_of_a_trace_is_explained() {
     for file in scenario_files() {
         let text = fs::read_to_string(file).unwrap_or_default();
         let transcript = text.split_once("\n----\n").map_or("", |(_, after)| after);
-        symbols.extend(
-            transcript
-                .lines()
-                .filter_map(trace_symbol)
-                .map(str::to_owned),
-        );
+        symbols.extend(transcript.lines().filter_map(trace_symbol).map(str::to_owned));
     }
     assert!(symbols.len() >= 10, "some are missing: {symbols:?}");
     for symbol in symbols {

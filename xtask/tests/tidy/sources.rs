@@ -8,10 +8,7 @@ use std::{
 /// The workspace's root.
 pub(crate) fn root() -> PathBuf {
     let manifest_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
-    manifest_dir
-        .parent()
-        .expect("this package is in a workspace")
-        .to_owned()
+    manifest_dir.parent().expect("this package is in a workspace").to_owned()
 }
 
 /// The directories of the packages, in the order of the workspace.
@@ -19,10 +16,7 @@ pub(crate) fn members() -> Vec<String> {
     let text = fs::read_to_string(root().join("Cargo.toml")).expect("the workspace has one");
     let manifest: toml::Table = text.parse().expect("cargo has read it too");
     let members = manifest["workspace"]["members"].as_array();
-    let names = members
-        .expect("a list")
-        .iter()
-        .filter_map(|name| name.as_str());
+    let names = members.expect("a list").iter().filter_map(|name| name.as_str());
     names.map(str::to_owned).collect()
 }
 
@@ -83,10 +77,7 @@ pub(crate) fn strip_comment(line: &str) -> &str {
 fn no_todo_markers_are_left() {
     let forbidden_macros = ["todo!(", "unimplemented!(", "dbg!("];
     let this_file = Path::new("tidy").join("sources.rs");
-    for file in all_rust_files()
-        .iter()
-        .filter(|file| !file.ends_with(&this_file))
-    {
+    for file in all_rust_files().iter().filter(|file| !file.ends_with(&this_file)) {
         let text = fs::read_to_string(file).expect("it was found");
         for (line_index, line) in text.lines().enumerate() {
             for word in forbidden_macros {
@@ -107,9 +98,7 @@ fn every_package_takes_the_workspace_lints() {
     for member in members() {
         let text = fs::read_to_string(root().join(&member).join("Cargo.toml")).expect(&member);
         let manifest: toml::Table = text.parse().expect(&member);
-        let lints = manifest
-            .get("lints")
-            .and_then(|lints| lints.get("workspace"));
+        let lints = manifest.get("lints").and_then(|lints| lints.get("workspace"));
         assert_eq!(
             lints.and_then(toml::Value::as_bool),
             Some(true),

@@ -13,9 +13,7 @@ use std::{env, path::PathBuf, process::ExitCode, time::Duration};
 /// Runs the group of benchmarks that the launcher names.
 pub(crate) fn run(groups: &[(&str, fn())]) -> ExitCode {
     let requested_name = env::var("BENCH_GROUP").unwrap_or_default();
-    let Some((_, run_group)) = groups
-        .iter()
-        .find(|(group_name, _)| *group_name == requested_name)
+    let Some((_, run_group)) = groups.iter().find(|(group_name, _)| *group_name == requested_name)
     else {
         eprintln!("error: this program is started by the benchmarks; run `cargo bench`");
         return ExitCode::from(2);
@@ -26,9 +24,7 @@ pub(crate) fn run(groups: &[(&str, fn())]) -> ExitCode {
 
 /// A directory for temporary files, inside Cargo's target directory.
 pub(crate) fn temporary_directory() -> PathBuf {
-    env::var_os("BENCH_TMPDIR")
-        .expect("the launcher sets it")
-        .into()
+    env::var_os("BENCH_TMPDIR").expect("the launcher sets it").into()
 }
 
 /// For benchmarks that measure real time.

@@ -88,10 +88,7 @@ impl<'a, S: Subject> Trial<'a, S> {
                 calls_sent: 0,
             };
             for node_index in 0..members.count() {
-                trial
-                    .world
-                    .start(node_index)
-                    .map_err(|cause| cause.to_string())?;
+                trial.world.start(node_index).map_err(|cause| cause.to_string())?;
             }
             trial.run_for(settle_time)?;
             if let Some(coordinator) = subject.coordinator(&trial.world) {
@@ -123,24 +120,14 @@ impl<'a, S: Subject> Trial<'a, S> {
     ) -> Result<CallId, String> {
         self.calls_sent += 1;
         let id = CallId(self.calls_sent);
-        let call = Call {
-            id,
-            client,
-            sequence,
-            body,
-        };
+        let call = Call { id, client, sequence, body };
         let result = self.world.call(index_of(node), call);
         result.map(|_| id).map_err(|error| error.to_string())
     }
 
     fn call(&mut self, node: NodeId, client: ClientId) -> Result<CallId, String> {
         let call_number = self.calls_sent + 1;
-        self.send(
-            node,
-            client,
-            Sequence(call_number),
-            self.subject.body(call_number),
-        )
+        self.send(node, client, Sequence(call_number), self.subject.body(call_number))
     }
 
     /// Takes the next step unless it is after `deadline`. Returns whether it did.
@@ -227,9 +214,7 @@ impl<'a, S: Subject> Trial<'a, S> {
 
     fn running_nodes(&self) -> Vec<NodeId> {
         let members = self.world.members().iter();
-        members
-            .filter(|node| self.world.is_running(*node))
-            .collect()
+        members.filter(|node| self.world.is_running(*node)).collect()
     }
 
     /// How many machines have a transaction in doubt.
@@ -237,9 +222,7 @@ impl<'a, S: Subject> Trial<'a, S> {
         let running_nodes = self.running_nodes().into_iter();
         let unresolved_by_node =
             running_nodes.filter_map(|node| self.world.protocol(node)?.unresolved());
-        unresolved_by_node
-            .filter(|transactions| transactions.in_doubt > 0)
-            .count()
+        unresolved_by_node.filter(|transactions| transactions.in_doubt > 0).count()
     }
 }
 

@@ -31,9 +31,7 @@ pub(super) struct Routers {
 impl Routers {
     pub(super) fn new(initial_nodes: impl Iterator<Item = NodeId>, node_count: u16) -> Self {
         Self {
-            unlocated_routers: initial_nodes
-                .map(|node| Router::from(node, node_count))
-                .collect(),
+            unlocated_routers: initial_nodes.map(|node| Router::from(node, node_count)).collect(),
             sites: Vec::new(),
         }
     }
@@ -45,20 +43,12 @@ impl Routers {
                 .map(|group_router| Router::from(node, group_router.nodes()))
                 .collect()
         };
-        self.sites = nearest_nodes
-            .iter()
-            .map(|node| [new_routers(*node), new_routers(*node)])
-            .collect();
+        self.sites =
+            nearest_nodes.iter().map(|node| [new_routers(*node), new_routers(*node)]).collect();
     }
 
     pub(super) fn grow(&self, node_count: u16) {
-        for router in self
-            .sites
-            .iter()
-            .flatten()
-            .flatten()
-            .chain(&self.unlocated_routers)
-        {
+        for router in self.sites.iter().flatten().flatten().chain(&self.unlocated_routers) {
             router.grow(node_count);
         }
     }
@@ -66,10 +56,7 @@ impl Routers {
 
 impl Groups {
     /// The replica to which a client sends an operation now, and the router that chose it.
-    #[deprecated(
-        since = "0.1.3",
-        note = "`net_quic::Client` routes the calls of a load"
-    )]
+    #[deprecated(since = "0.1.3", note = "`net_quic::Client` routes the calls of a load")]
     pub fn route(&self, client: u32, group: usize, kind: Kind) -> (Replica, &Router) {
         let client_site = self.site_of(client);
         let router = match client_site {
@@ -77,51 +64,28 @@ impl Groups {
             Some(site) => &self.routers.sites[site][usize::from(kind == Kind::Write)][group],
         };
         let node = router.preferred();
-        (
-            Replica {
-                group,
-                node,
-                from: client_site,
-            },
-            router,
-        )
+        (Replica { group, node, from: client_site }, router)
     }
 
     /// Directs the routers of every site to their nearest node again.
-    #[deprecated(
-        since = "0.1.3",
-        note = "`net_quic::Client` routes the calls of a load"
-    )]
+    #[deprecated(since = "0.1.3", note = "`net_quic::Client` routes the calls of a load")]
     pub fn return_to_nearest(&self) {
         for (routers, nearest_node) in self.routers.sites.iter().zip(self.sites()) {
-            routers
-                .iter()
-                .flatten()
-                .for_each(|router| router.prefer(nearest_node));
+            routers.iter().flatten().for_each(|router| router.prefer(nearest_node));
         }
     }
 
     /// The router of the group's clients that have no location.
-    #[deprecated(
-        since = "0.1.3",
-        note = "`net_quic::Client` routes the calls of a load"
-    )]
+    #[deprecated(since = "0.1.3", note = "`net_quic::Client` routes the calls of a load")]
     pub fn router(&self, group: usize) -> &Router {
         &self.routers.unlocated_routers[group]
     }
 
     /// The replica that this router selects.
-    #[deprecated(
-        since = "0.1.3",
-        note = "`net_quic::Client` routes the calls of a load"
-    )]
+    #[deprecated(since = "0.1.3", note = "`net_quic::Client` routes the calls of a load")]
     pub fn preferred(&self, group: usize) -> Replica {
         let node = self.router(group).preferred();
-        Replica {
-            group,
-            node,
-            from: None,
-        }
+        Replica { group, node, from: None }
     }
 }
 
@@ -144,11 +108,7 @@ pub(super) async fn execute<C: Caller>(
         let (replica, router) = load.groups.route(client.number, request.group, client.kind);
         let (node, sent_at, body) = (replica.node, load.now(), request.body.clone());
         let timeout = max_attempt_timeout.min(deadline.saturating_sub(sent_at));
-        match load
-            .caller
-            .call(replica, client.id, request.sequence, body, timeout)
-            .await
-        {
+        match load.caller.call(replica, client.id, request.sequence, body, timeout).await {
             Ok(Answer::Refused(refusal)) if may_retry(refusal) => {
                 load.refusals.note(&refusal);
                 match refusal {

@@ -8,10 +8,7 @@ use std::{
 };
 
 /// Selects the node that clients call.
-#[deprecated(
-    since = "0.1.3",
-    note = "`net_quic::Client` routes the calls of a load"
-)]
+#[deprecated(since = "0.1.3", note = "`net_quic::Client` routes the calls of a load")]
 pub struct Router {
     node_count: AtomicU16,
     preferred: AtomicU16,
@@ -75,18 +72,14 @@ impl Router {
     pub fn away_from(&self, node: NodeId) {
         let next_node = node.0 % self.nodes() + 1;
         // Losing this race is fine: another client has moved on from the same node.
-        let _ = self
-            .preferred
-            .compare_exchange(node.0, next_node, Relaxed, Relaxed);
+        let _ = self.preferred.compare_exchange(node.0, next_node, Relaxed, Relaxed);
     }
 
     /// Follows a redirect from `node`, or moves on if it names no valid leader.
     pub fn redirected(&self, node: NodeId, leader: Option<NodeId>) {
         match leader {
             Some(leader) if (1..=self.nodes()).contains(&leader.0) && leader != node => {
-                let _ = self
-                    .preferred
-                    .compare_exchange(node.0, leader.0, Relaxed, Relaxed);
+                let _ = self.preferred.compare_exchange(node.0, leader.0, Relaxed, Relaxed);
             }
             _ => self.away_from(node),
         }

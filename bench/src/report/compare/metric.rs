@@ -64,20 +64,13 @@ impl Metric {
     }
 
     const fn with_by_second(self, aggregation: PerSecondAggregation) -> Self {
-        Self {
-            by_second: Some(aggregation),
-            ..self
-        }
+        Self { by_second: Some(aggregation), ..self }
     }
 
     /// This metric's part of [`ALPHA`] in one of `row_count` rows: a weighted Bonferroni correction.
     /// Throughput gets half, so that the many other metrics do not weaken its test.
     pub(super) fn alpha(&self, row_count: usize) -> f64 {
-        let metric_count = if self.is_higher_better {
-            1
-        } else {
-            METRICS.len() - 1
-        };
+        let metric_count = if self.is_higher_better { 1 } else { METRICS.len() - 1 };
         ALPHA / (2 * row_count * metric_count) as f64
     }
 
@@ -110,9 +103,7 @@ impl Metric {
         after: &[f64],
         direction: Direction,
     ) -> bool {
-        let pairs = before
-            .iter()
-            .flat_map(|old| after.iter().map(move |new| (*old, *new)));
+        let pairs = before.iter().flat_map(|old| after.iter().map(move |new| (*old, *new)));
         let large_differences = pairs.filter(|(old, new)| {
             self.is_large_difference(*old, *new, 1) && Direction::of(*old, *new) == direction
         });
@@ -135,10 +126,7 @@ impl Metric {
             });
             points.filter(|figure| !figure.is_nan()).collect()
         };
-        let (after, before) = (
-            samples_by_second(second_group),
-            samples_by_second(first_group),
-        );
+        let (after, before) = (samples_by_second(second_group), samples_by_second(first_group));
         if after.len().min(before.len()) < MIN_SAMPLE_SECONDS {
             return None;
         }
@@ -153,9 +141,7 @@ impl Metric {
 
 pub(super) const THROUGHPUT: Metric = Metric {
     is_higher_better: true,
-    ..Metric::new("operations/s", format_rate, THROUGHPUT_SCATTER, |run| {
-        run.throughput_ops
-    })
+    ..Metric::new("operations/s", format_rate, THROUGHPUT_SCATTER, |run| run.throughput_ops)
 }
 .with_by_second(PerSecondAggregation::Mean(|run, point| {
     // The last second may have been cut short.
@@ -165,22 +151,12 @@ pub(super) const THROUGHPUT: Metric = Metric {
 
 pub(super) const METRICS: [Metric; 13] = [
     THROUGHPUT,
-    Metric::new("p50", micros, 2.0, |run| {
-        response_time(run, |latency| latency.p50)
-    })
-    .with_by_second(PerSecondAggregation::Median(|_, point| {
-        micros_or_nan(point.p50)
-    })),
-    Metric::new("p99", micros, TAIL_SCATTER, |run| {
-        response_time(run, |latency| latency.p99)
-    })
-    .with_by_second(PerSecondAggregation::Median(|_, point| {
-        micros_or_nan(point.p99)
-    })),
+    Metric::new("p50", micros, 2.0, |run| response_time(run, |latency| latency.p50))
+        .with_by_second(PerSecondAggregation::Median(|_, point| micros_or_nan(point.p50))),
+    Metric::new("p99", micros, TAIL_SCATTER, |run| response_time(run, |latency| latency.p99))
+        .with_by_second(PerSecondAggregation::Median(|_, point| micros_or_nan(point.p99))),
     // A single pause of the machine can determine this percentile.
-    Metric::new("p99.9", micros, f64::INFINITY, |run| {
-        response_time(run, |latency| latency.p999)
-    }),
+    Metric::new("p99.9", micros, f64::INFINITY, |run| response_time(run, |latency| latency.p999)),
     Metric::new("messages/op", format_count, 2.0, |run| {
         figure_or_nan(&run.per_operation, |cost| cost.messages)
     }),
@@ -190,9 +166,7 @@ pub(super) const METRICS: [Metric; 13] = [
     Metric::new("syncs/op", format_count, 2.0, |run| {
         figure_or_nan(&run.per_operation, |cost| cost.syncs)
     }),
-    Metric::new("CPU/op", micros, 2.0, |run| {
-        figure_or_nan(&run.per_operation, |cost| cost.cpu_us)
-    }),
+    Metric::new("CPU/op", micros, 2.0, |run| figure_or_nan(&run.per_operation, |cost| cost.cpu_us)),
     // In percent of a core. On a busy machine, one second of idle CPU varies by that much.
     Metric {
         min_difference: 1.0,
@@ -204,10 +178,7 @@ pub(super) const METRICS: [Metric; 13] = [
         )
     },
     // An election waits for a random time, and may be repeated.
-    Metric {
-        min_difference: 500.0,
-        ..Metric::new("outage", outage_text, 3.0, total_outage_ms)
-    },
+    Metric { min_difference: 500.0, ..Metric::new("outage", outage_text, 3.0, total_outage_ms) },
     outcome_share_metric("failed or timed out", |run| {
         (run.failed + run.timeouts) as f64 / run.attempts() as f64
     }),
@@ -252,8 +223,5 @@ fn micros_or_nan(microseconds: u64) -> f64 {
 /// The sum of a run's outages in milliseconds: infinite if the last one did not end, `NaN` if a
 /// fault had no target.
 fn total_outage_ms(run: &Run) -> f64 {
-    run.faults
-        .iter()
-        .map(FaultReport::effective_outage_ms)
-        .sum()
+    run.faults.iter().map(FaultReport::effective_outage_ms).sum()
 }

@@ -19,32 +19,23 @@ const SEARCH_RESOLUTION_FACTOR: f64 = 1.12;
 /// The algorithms for which the first report found a rate within the bound, and the second none.
 pub(super) fn lost_rates(first: &Report, second: &Report) -> Vec<String> {
     let descriptions =
-        matching_searches(first, second)
-            .into_iter()
-            .filter_map(|(before, after)| {
-                let (rate, None) = (before.rate?, after.rate) else {
-                    return None;
-                };
-                // Rates measured under different conditions are not comparable.
-                comparable_run(first, second, before.algorithm)?;
-                let (bound, old_rate) = (micros(after.bound_us as f64), format_thousands(rate));
-                let description = match after.is_limit_unknown() {
-                    true => {
-                        format!(
-                            "a search could not measure whether any rate keeps p99 within {bound}"
-                        )
-                    }
-                    false => format!("a search found no rate that keeps p99 within {bound}"),
-                };
-                let stop_reason = after
-                    .stop_reason()
-                    .map(|stop_reason| format!("; {stop_reason}"));
-                let stop_reason = stop_reason.unwrap_or_default();
-                Some(format!(
-                    "{}: {description}; it was {old_rate} /s{stop_reason}",
-                    after.algorithm
-                ))
-            });
+        matching_searches(first, second).into_iter().filter_map(|(before, after)| {
+            let (rate, None) = (before.rate?, after.rate) else {
+                return None;
+            };
+            // Rates measured under different conditions are not comparable.
+            comparable_run(first, second, before.algorithm)?;
+            let (bound, old_rate) = (micros(after.bound_us as f64), format_thousands(rate));
+            let description = match after.is_limit_unknown() {
+                true => {
+                    format!("a search could not measure whether any rate keeps p99 within {bound}")
+                }
+                false => format!("a search found no rate that keeps p99 within {bound}"),
+            };
+            let stop_reason = after.stop_reason().map(|stop_reason| format!("; {stop_reason}"));
+            let stop_reason = stop_reason.unwrap_or_default();
+            Some(format!("{}: {description}; it was {old_rate} /s{stop_reason}", after.algorithm))
+        });
     descriptions.collect()
 }
 
@@ -93,12 +84,7 @@ fn matching_searches<'a>(
 /// A run of the variant, such as `raft:reads=lease`, under conditions that both reports have.
 fn comparable_run<'a>(first: &'a Report, second: &Report, variant: &str) -> Option<&'a Run> {
     let mut runs = first.runs.iter().filter(|run| run.variant() == variant);
-    runs.find(|first_run| {
-        second
-            .runs
-            .iter()
-            .any(|second_run| is_repetition(first_run, second_run))
-    })
+    runs.find(|first_run| second.runs.iter().any(|second_run| is_repetition(first_run, second_run)))
 }
 
 /// Returns `None` if a search found no rate, or stopped at a rate that could not be measured, so
@@ -118,10 +104,7 @@ fn rate_change(
     let has_enough_repetitions = old_rates.len().min(new_rates.len()) >= MIN_REPETITIONS;
     let ratio = student::ratio(&new_rates, &old_rates, alpha)
         .filter(|_| has_enough_repetitions)
-        .unwrap_or(Estimate {
-            value: medians[1] / medians[0],
-            interval: None,
-        });
+        .unwrap_or(Estimate { value: medians[1] / medians[0], interval: None });
     let direction = direction_beyond_noise(&ratio);
     // A search that could not measure a rate may have stopped too low. Its true limit is still
     // below the next rate that failed.
@@ -133,9 +116,7 @@ fn rate_change(
     let conservative_ratio = median(&conservative_rates.0)? / median(&conservative_rates.1)?;
     let conservative_estimate = Estimate {
         value: conservative_ratio,
-        interval: ratio
-            .interval
-            .map(|_| (conservative_ratio, conservative_ratio)),
+        interval: ratio.interval.map(|_| (conservative_ratio, conservative_ratio)),
     };
     let is_certain =
         direction.is_none() || direction_beyond_noise(&conservative_estimate) == direction;

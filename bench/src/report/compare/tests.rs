@@ -62,16 +62,8 @@ fn count_failures_and_regressions(repetitions: u32, slowdown: f64, noise: f64) -
 
 #[test]
 fn repetitions_detect_ten_percent_and_single_runs_fifty() {
-    assert_eq!(
-        count_failures_and_regressions(7, 1.1, 0.02),
-        (10, 10),
-        "seven runs"
-    );
-    assert_eq!(
-        count_failures_and_regressions(1, 1.5, 0.02),
-        (10, 10),
-        "one run"
-    );
+    assert_eq!(count_failures_and_regressions(7, 1.1, 0.02), (10, 10), "seven runs");
+    assert_eq!(count_failures_and_regressions(1, 1.5, 0.02), (10, 10), "one run");
 }
 
 /// The seconds of a run scatter around its own level, so their interval is narrower than the difference of two runs.
@@ -84,11 +76,7 @@ fn equal_runs_are_never_reported_as_different() {
             "{repetitions} runs"
         );
     }
-    assert_eq!(
-        count_failures_and_regressions(1, 1.0, 0.08),
-        (0, 0),
-        "runs that differ by a tenth"
-    );
+    assert_eq!(count_failures_and_regressions(1, 1.0, 0.08), (0, 0), "runs that differ by a tenth");
 }
 
 #[test]
@@ -105,10 +93,7 @@ fn an_interval_needs_five_measurements_and_not_only_five_runs() {
     let mut differences = comparison.differences.iter();
     let cpu_change = differences.find(|difference| difference.metric == "CPU/op");
     let cpu_change = cpu_change.expect("both have measured it");
-    assert_eq!(
-        (cpu_change.verdict, cpu_change.ratio.interval),
-        (Call::Open, None)
-    );
+    assert_eq!((cpu_change.verdict, cpu_change.ratio.interval), (Call::Open, None));
     assert_eq!(cpu_change.repetitions, (2, 2));
 }
 
@@ -125,10 +110,8 @@ fn ten_percent_faster_is_better_and_passes() {
 #[test]
 fn a_slower_baseline_fails_nothing_and_shows_that_the_machine_differs() {
     for (repetitions, slowdown) in [(7, 1.1), (1, 1.5)] {
-        let mut reports = [
-            report(repetitions, 1.0, 0.02, 1),
-            report(repetitions, slowdown, 0.02, 2),
-        ];
+        let mut reports =
+            [report(repetitions, 1.0, 0.02, 1), report(repetitions, slowdown, 0.02, 2)];
         for report in &mut reports {
             for run in &mut report.runs {
                 run.algorithm = "echo".into();
@@ -174,10 +157,7 @@ fn metric_missing_on_one_side_is_listed_and_not_treated_as_zero() {
     for metric in ["p50", "p99", "CPU/op"] {
         let expected_suffix = format!("{metric}: not measured in the second");
         let mut left_out = comparison.left_out.iter();
-        assert!(
-            left_out.any(|line| line.ends_with(&expected_suffix)),
-            "{metric}"
-        );
+        assert!(left_out.any(|line| line.ends_with(&expected_suffix)), "{metric}");
     }
     assert!(!comparison.is_empty(), "throughput is there");
 }
@@ -188,18 +168,12 @@ fn newly_invalid_run_fails_the_comparison() {
     assert!(Diff::invalidated(&first, &second).is_empty());
     second.runs[0].verdict.valid = false;
     assert_eq!(Diff::invalidated(&first, &second).len(), 1);
-    assert!(
-        Diff::invalidated(&second, &first).is_empty(),
-        "it was before"
-    );
+    assert!(Diff::invalidated(&second, &first).is_empty(), "it was before");
     for report in [&mut first, &mut second] {
         report.runs[0].algorithm = "echo".into();
     }
     let invalidations = Diff::invalidated(&first, &second);
-    assert!(
-        invalidations.is_empty(),
-        "the machine is not what is compared"
-    );
+    assert!(invalidations.is_empty(), "the machine is not what is compared");
 }
 
 /// For example, the earlier run was `starved`, on a machine where every open loop is invalid.
@@ -221,14 +195,8 @@ fn new_safety_violation_fails_even_if_the_earlier_run_was_invalid() {
     });
     let messages = Diff::invalidated(&invalid_report, &broken_report);
     assert_eq!(messages.len(), 1);
-    assert!(
-        messages[0].ends_with(": not linearizable: a stale read"),
-        "{messages:?}"
-    );
-    assert!(
-        Diff::invalidated(&broken_report, &broken_report).is_empty(),
-        "it was before"
-    );
+    assert!(messages[0].ends_with(": not linearizable: a stale read"), "{messages:?}");
+    assert!(Diff::invalidated(&broken_report, &broken_report).is_empty(), "it was before");
     let mut unchecked_report = broken_report.clone();
     let run = &mut unchecked_report.runs[0];
     run.verdict.reasons = vec!["unchecked: node 2 is silent".into()];
@@ -237,10 +205,7 @@ fn new_safety_violation_fails_even_if_the_earlier_run_was_invalid() {
         check.detail = "unchecked: node 2 is silent".into();
     }
     let messages = Diff::invalidated(&report(1, 1.0, 0.02, 1), &unchecked_report);
-    assert!(
-        messages[0].ends_with(": unchecked: node 2 is silent"),
-        "{messages:?}"
-    );
+    assert!(messages[0].ends_with(": unchecked: node 2 is silent"), "{messages:?}");
     assert!(!messages[0].contains("not linearizable"), "{messages:?}");
 }
 
@@ -273,10 +238,7 @@ fn a_stall_is_worse_although_most_seconds_are_as_before() {
     let regressions: Vec<_> = comparison.worse_by(0.05).map(|d| d.metric).collect();
     assert_eq!(regressions, ["operations/s", "p99"]);
     let text = comparison.render();
-    assert!(
-        text.contains("worse †") && text.contains("after a stall"),
-        "{text}"
-    );
+    assert!(text.contains("worse †") && text.contains("after a stall"), "{text}");
 }
 
 /// In a short run, per-second samples alone cannot distinguish a stall from noise.
@@ -313,10 +275,7 @@ fn two_seconds_are_too_few_to_confirm_a_small_difference() {
         run.throughput_ops = operations.iter().sum::<u64>() as f64 / 2.0;
         report
     };
-    let (first, second) = (
-        report_with([100_000, 101_000]),
-        report_with([94_000, 95_000]),
-    );
+    let (first, second) = (report_with([100_000, 101_000]), report_with([94_000, 95_000]));
     let comparison = Diff::between(&first, &second);
     let verdicts: Vec<_> = comparison.differences.iter().map(|d| d.verdict).collect();
     assert!(!verdicts.is_empty() && verdicts.iter().all(|call| *call == Call::Open));
@@ -356,20 +315,8 @@ fn service_that_does_not_come_back_in_four_of_five_runs_is_worse() {
 fn difference_within_the_variation_between_runs_is_inconclusive() {
     let (short_outage, long_outage) = (Some(300.0), Some(3_000.0));
     let (before, after) = (
-        [
-            short_outage,
-            short_outage,
-            short_outage,
-            long_outage,
-            long_outage,
-        ],
-        [
-            long_outage,
-            long_outage,
-            long_outage,
-            short_outage,
-            short_outage,
-        ],
+        [short_outage, short_outage, short_outage, long_outage, long_outage],
+        [long_outage, long_outage, long_outage, short_outage, short_outage],
     );
     assert_eq!(outage_verdict(&before, &after), Some(Call::Open));
 }
@@ -412,10 +359,7 @@ fn starved_attempt_does_not_hide_a_proven_regression() {
     let five_searches = |rate| search_report(&[Some(rate); 5], SLOW_REASON);
     let mut slower_report = five_searches(3_000.0);
     slower_report.searches[4].steps[0].failure = Some(Failure::Inconclusive);
-    assert_eq!(
-        verdicts(&five_searches(5_000.0), &slower_report),
-        [Call::Worse]
-    );
+    assert_eq!(verdicts(&five_searches(5_000.0), &slower_report), [Call::Worse]);
 
     let single_search = |rate| search_report(&[Some(rate)], SLOW_REASON);
     let mut slower_report = single_search(950.0);
@@ -423,24 +367,15 @@ fn starved_attempt_does_not_hide_a_proven_regression() {
     (starved_step.rate, starved_step.failure) = (1_000.0, Some(Failure::Inconclusive));
     slower_report.searches[0].steps[0].rate = 1_050.0;
     slower_report.searches[0].steps.push(starved_step);
-    assert_eq!(
-        verdicts(&single_search(5_000.0), &slower_report),
-        [Call::Worse]
-    );
-    assert_eq!(
-        verdicts(&single_search(1_200.0), &slower_report),
-        [],
-        "it may hold 1,050"
-    );
+    assert_eq!(verdicts(&single_search(5_000.0), &slower_report), [Call::Worse]);
+    assert_eq!(verdicts(&single_search(1_200.0), &slower_report), [], "it may hold 1,050");
 }
 
 #[test]
 fn search_that_no_longer_finds_a_rate_fails_the_comparison() {
     let invalidations = |before, after, reason| {
-        let (before, after) = (
-            search_report(&[before], SLOW_REASON),
-            search_report(&[after], reason),
-        );
+        let (before, after) =
+            (search_report(&[before], SLOW_REASON), search_report(&[after], reason));
         Diff::invalidated(&before, &after)
     };
     let messages = invalidations(Some(5_000.0), None, SLOW_REASON);
@@ -453,14 +388,9 @@ fn search_that_no_longer_finds_a_rate_fails_the_comparison() {
         "{messages:?}"
     );
     assert!(invalidations(None, Some(5_000.0), SLOW_REASON).is_empty());
-    assert!(
-        invalidations(None, None, SLOW_REASON).is_empty(),
-        "it was so before"
-    );
-    let (before, mut after) = (
-        search_report(&[Some(5_000.0)], SLOW_REASON),
-        search_report(&[None], SLOW_REASON),
-    );
+    assert!(invalidations(None, None, SLOW_REASON).is_empty(), "it was so before");
+    let (before, mut after) =
+        (search_report(&[Some(5_000.0)], SLOW_REASON), search_report(&[None], SLOW_REASON));
     after.runs[0].nodes += 2;
     let invalidations = Diff::invalidated(&before, &after);
     assert!(invalidations.is_empty(), "more nodes hold less");
@@ -469,14 +399,9 @@ fn search_that_no_longer_finds_a_rate_fails_the_comparison() {
 /// The verdicts on the searched rate, and the number of other metrics compared.
 fn search_verdicts(first: &Report, second: &Report) -> (Vec<Call>, usize) {
     let comparison = Diff::between(first, second);
-    let (rate_changes, other_metrics): (Vec<_>, Vec<_>) = comparison
-        .differences
-        .iter()
-        .partition(|difference| difference.metric == "highest rate");
-    (
-        rate_changes.iter().map(|rate| rate.verdict).collect(),
-        other_metrics.len(),
-    )
+    let (rate_changes, other_metrics): (Vec<_>, Vec<_>) =
+        comparison.differences.iter().partition(|difference| difference.metric == "highest rate");
+    (rate_changes.iter().map(|rate| rate.verdict).collect(), other_metrics.len())
 }
 
 /// A search run's throughput is just the requested rate, and its latency depends on that rate.
@@ -492,17 +417,10 @@ fn searches_compare_the_rate_once_and_latencies_only_at_equal_rates() {
     assert_eq!(rate_verdicts, [Call::Open]);
     assert!(other_metric_count > 3, "latencies and costs");
     let five_searches = |rate: f64| {
-        search_report(
-            &[0.99, 1.0, 1.0, 1.0, 1.01].map(|factor| Some(factor * rate)),
-            SLOW_REASON,
-        )
+        search_report(&[0.99, 1.0, 1.0, 1.0, 1.01].map(|factor| Some(factor * rate)), SLOW_REASON)
     };
     let compare_rates = |second| search_verdicts(&five_searches(5_000.0), &five_searches(second)).0;
-    assert_eq!(
-        compare_rates(4_560.0),
-        [Call::Open],
-        "the resolution of a search"
-    );
+    assert_eq!(compare_rates(4_560.0), [Call::Open], "the resolution of a search");
     assert_eq!(compare_rates(4_200.0), [Call::Worse]);
 }
 
@@ -514,19 +432,13 @@ fn rate_limited_by_the_clients_is_not_a_regression() {
     );
     assert_eq!(search_verdicts(&fast_report, &starved_report).0, []);
     let text = Diff::between(&fast_report, &starved_report).render();
-    assert!(
-        text.contains("5 000 in the first, at least 3 000 in the second"),
-        "{text}"
-    );
+    assert!(text.contains("5 000 in the first, at least 3 000 in the second"), "{text}");
     // The second result is a regression from a rate of at least 5,000.
     let (starved_report, slow_report) = (
         search_report(&[Some(5_000.0)], STARVED_REASON),
         search_report(&[Some(3_000.0)], SLOW_REASON),
     );
-    assert_eq!(
-        search_verdicts(&starved_report, &slow_report).0,
-        [Call::Worse]
-    );
+    assert_eq!(search_verdicts(&starved_report, &slow_report).0, [Call::Worse]);
 }
 
 #[test]
@@ -537,11 +449,7 @@ fn a_longer_outage_is_worse_and_an_unending_outage_is_the_longest() {
     assert_eq!(verdict(None, Some(300.0)), Some(Call::Better));
     assert_eq!(verdict(Some(300.0), Some(500.0)), Some(Call::Open));
     assert_eq!(verdict(Some(2.0), Some(20.0)), Some(Call::Open));
-    assert_eq!(
-        verdict(None, None),
-        None,
-        "neither outage has a known length"
-    );
+    assert_eq!(verdict(None, None), None, "neither outage has a known length");
 }
 
 #[test]
@@ -555,19 +463,10 @@ fn new_failures_aborts_and_memory_are_regressions() {
             }
             let mut second = first.clone();
             second.runs.iter_mut().for_each(change);
-            Diff::between(&first, &second)
-                .worse_by(0.05)
-                .map(|change| change.metric)
-                .collect()
+            Diff::between(&first, &second).worse_by(0.05).map(|change| change.metric).collect()
         };
-        assert_eq!(
-            regressions_after(|run| run.failed = 4_000),
-            ["failed or timed out"]
-        );
-        assert_eq!(
-            regressions_after(|run| run.timeouts = 4_000),
-            ["failed or timed out"]
-        );
+        assert_eq!(regressions_after(|run| run.failed = 4_000), ["failed or timed out"]);
+        assert_eq!(regressions_after(|run| run.timeouts = 4_000), ["failed or timed out"]);
         assert_eq!(regressions_after(|run| run.aborted = 4_000), ["aborted"]);
         assert_eq!(regressions_after(|run| run.rss_bytes_max *= 3), ["memory"]);
         assert!(regressions_after(|run| run.timeouts = 3).is_empty());
@@ -578,34 +477,21 @@ fn new_failures_aborts_and_memory_are_regressions() {
 fn missing_algorithm_is_reported_unlike_a_missing_baseline_or_a_new_row() {
     let small_report = report(5, 1.0, 0.02, 1);
     let mut full_report = small_report.clone();
-    full_report.runs.extend(["paxos", "echo"].map(|name| Run {
-        algorithm: name.into(),
-        ..small_report.runs[0].clone()
-    }));
+    full_report.runs.extend(
+        ["paxos", "echo"]
+            .map(|name| Run { algorithm: name.into(), ..small_report.runs[0].clone() }),
+    );
     let missing_rows = Diff::between(&full_report, &small_report).missing;
-    assert!(
-        matches!(&missing_rows[..], [row] if row.starts_with("paxos")),
-        "{missing_rows:?}"
-    );
-    assert!(
-        Diff::between(&small_report, &full_report)
-            .missing
-            .is_empty()
-    );
+    assert!(matches!(&missing_rows[..], [row] if row.starts_with("paxos")), "{missing_rows:?}");
+    assert!(Diff::between(&small_report, &full_report).missing.is_empty());
 }
 
 #[test]
 fn different_loads_are_named_and_not_compared() {
     let old_report = report(5, 1.0, 0.02, 1);
     let mut new_report = old_report.clone();
-    new_report
-        .runs
-        .iter_mut()
-        .for_each(|run| run.load.version = 2);
+    new_report.runs.iter_mut().for_each(|run| run.load.version = 2);
     let diff = Diff::between(&old_report, &new_report);
     assert!(diff.is_empty());
-    assert!(
-        diff.render()
-            .contains("the loads differ (load version 1 and 2)")
-    );
+    assert!(diff.render().contains("the loads differ (load version 1 and 2)"));
 }

@@ -22,14 +22,9 @@ pub(super) fn explanation(
     slower: &RunGroup<'_>,
     machine: &Environment,
 ) -> String {
-    let pair = RankedPair {
-        ahead: faster,
-        behind: slower,
-    };
-    let cause = pair
-        .conflict_cause()
-        .or_else(|| pair.cpu_cause(machine))
-        .or_else(|| pair.stage_cause());
+    let pair = RankedPair { ahead: faster, behind: slower };
+    let cause =
+        pair.conflict_cause().or_else(|| pair.cpu_cause(machine)).or_else(|| pair.stage_cause());
     let slower_title = slower.first().title();
     let mut costs = Vec::from_iter(
         pair.describe_higher_count("messages", |group| group.cost(|cost| cost.messages)),
@@ -37,10 +32,7 @@ pub(super) fn explanation(
     costs.extend(pair.describe_higher_count("syncs", |group| group.cost(|cost| cost.syncs)));
     if cause.is_none() {
         costs.extend(pair.describe_higher_count("retries", retries_per_operation));
-        costs.extend(
-            pair.clearly_higher_cost(cpu_us_per_operation)
-                .map(describe_cpu_time),
-        );
+        costs.extend(pair.clearly_higher_cost(cpu_us_per_operation).map(describe_cpu_time));
     }
     match (cause, join_with_and(&costs).as_str()) {
         (Some(cause), "") => format!("The likely cause: {slower_title} {cause}."),
@@ -57,9 +49,7 @@ pub(super) fn explanation(
 fn retries_per_operation(group: &RunGroup<'_>) -> f64 {
     // Older reports count only the aborts.
     group.median(|run| {
-        run.per_operation
-            .retries
-            .unwrap_or(run.aborted as f64 / run.operations as f64)
+        run.per_operation.retries.unwrap_or(run.aborted as f64 / run.operations as f64)
     })
 }
 
@@ -95,18 +85,14 @@ impl RankedPair<'_> {
             return Some("retries without ever completing an operation".to_owned());
         }
         let (higher, lower) = self.clearly_higher_cost(retries_per_operation)?;
-        self.is_explained_by((1.0 + higher) / (1.0 + lower))
-            .then(|| {
-                let (higher, lower) = (decimals(higher, 2), decimals(lower, 2));
-                format!("retries {higher} times per operation against {lower}")
-            })
+        self.is_explained_by((1.0 + higher) / (1.0 + lower)).then(|| {
+            let (higher, lower) = (decimals(higher, 2), decimals(lower, 2));
+            format!("retries {higher} times per operation against {lower}")
+        })
     }
 
     fn cpu_cause(&self, machine: &Environment) -> Option<String> {
-        let (higher, lower) = (
-            cpu_us_per_operation(self.behind),
-            cpu_us_per_operation(self.ahead),
-        );
+        let (higher, lower) = (cpu_us_per_operation(self.behind), cpu_us_per_operation(self.ahead));
         let busy_cores = higher * self.behind.goodput() / 1e6;
         // The cores of this machine do not limit nodes on other hosts.
         let is_local = self.behind.first().placement == "same host";
@@ -119,26 +105,17 @@ impl RankedPair<'_> {
     /// remainder are no candidates: in a closed loop they grow with any bottleneck.
     fn stage_cause(&self) -> Option<String> {
         type Stage = (&'static str, fn(&Stages) -> f64);
-        const STAGES: [Stage; 2] = [
-            ("the disk", |stages| stages.sync),
-            ("the state machine", |stages| stages.apply),
-        ];
-        let latency = self
-            .ahead
-            .median(|run| figure_or_nan(&run.latency_us, |latency| latency.mean));
+        const STAGES: [Stage; 2] =
+            [("the disk", |stages| stages.sync), ("the state machine", |stages| stages.apply)];
+        let latency =
+            self.ahead.median(|run| figure_or_nan(&run.latency_us, |latency| latency.mean));
         let write_ratio = 1.0 - self.behind.first().read_ratio;
         STAGES.into_iter().find_map(|(name, select)| {
             let (higher, lower) = self.clearly_higher_cost(|group| {
                 group.median(|run| figure_or_nan(&run.stages_us, select))
             })?;
             self.is_explained_by(1.0 + write_ratio * (higher - lower) / latency)
-                .then(|| {
-                    format!(
-                        "waits {} for {name} against {}",
-                        micros(higher),
-                        micros(lower)
-                    )
-                })
+                .then(|| format!("waits {} for {name} against {}", micros(higher), micros(lower)))
         })
     }
 

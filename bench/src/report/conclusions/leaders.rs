@@ -12,14 +12,12 @@ use crate::report::{
 pub(super) fn ranking_figure(group: &RunGroup<'_>) -> String {
     match (group.first().rate, group.incomplete_share()) {
         (None, _) => format!("{} operations/s", format_rate(group.goodput())),
-        (Some(_), None) => format!(
-            "a p99 of {}",
-            micros(group.response_time(|latency| latency.p99))
-        ),
-        (Some(_), Some(incomplete_share)) => format!(
-            "{} of its operations not completed",
-            percent(incomplete_share)
-        ),
+        (Some(_), None) => {
+            format!("a p99 of {}", micros(group.response_time(|latency| latency.p99)))
+        }
+        (Some(_), Some(incomplete_share)) => {
+            format!("{} of its operations not completed", percent(incomplete_share))
+        }
     }
 }
 
@@ -51,10 +49,7 @@ pub(super) fn sentence(
 ) -> String {
     let best_group = ranked_groups[0];
     if ranked_groups.iter().all(|group| group.goodput() == 0.0) {
-        let names: Vec<_> = ranked_groups
-            .iter()
-            .map(|group| group.first().title())
-            .collect();
+        let names: Vec<_> = ranked_groups.iter().map(|group| group.first().title()).collect();
         return format!("{} completed no operation.", join_with_and(&names));
     }
     let (tied_groups, slower_groups) = ranked_groups
@@ -70,19 +65,14 @@ pub(super) fn sentence(
         _ => tie_sentence(tied_groups),
     };
     // A leader with noisy runs may be ahead of nobody, so name only pairs that are resolved.
-    let winner = slower_groups.first().and_then(|runner_up| {
-        tied_groups
-            .iter()
-            .find(|group| group.is_ahead_of(runner_up))
-    });
+    let winner = slower_groups
+        .first()
+        .and_then(|runner_up| tied_groups.iter().find(|group| group.is_ahead_of(runner_up)));
     let Some(winner) = winner else {
         return text;
     };
     let runner_up = slower_groups[0];
-    let slowest = slower_groups[1..]
-        .iter()
-        .copied()
-        .rfind(|group| winner.is_ahead_of(group));
+    let slowest = slower_groups[1..].iter().copied().rfind(|group| winner.is_ahead_of(group));
     let describe_margin = |other: &RunGroup<'_>| match ratio(winner, other) {
         Some(ratio) => format!(
             "{} by a factor of {}",
@@ -91,16 +81,8 @@ pub(super) fn sentence(
         ),
         None => describe_group(other),
     };
-    let margins: Vec<_> = [runner_up]
-        .into_iter()
-        .chain(slowest)
-        .map(describe_margin)
-        .collect();
-    let subject = if tied_groups.len() == 1 {
-        "It".to_owned()
-    } else {
-        winner.first().title()
-    };
+    let margins: Vec<_> = [runner_up].into_iter().chain(slowest).map(describe_margin).collect();
+    let subject = if tied_groups.len() == 1 { "It".to_owned() } else { winner.first().title() };
     // Without repetitions the noise was not measured, and the ranks rest on its usual size.
     let noise_phrase = match winner.runs.len().min(runner_up.runs.len()) {
         1 => "the usual noise of single runs",
@@ -112,29 +94,19 @@ pub(super) fn sentence(
     ));
     if with_explanation {
         text.push(' ');
-        text.push_str(&costs::explanation(
-            winner,
-            slowest.unwrap_or(runner_up),
-            environment,
-        ));
+        text.push_str(&costs::explanation(winner, slowest.unwrap_or(runner_up), environment));
     }
     text
 }
 
 fn tie_sentence(tied_groups: &[&RunGroup<'_>]) -> String {
-    let names: Vec<_> = tied_groups
-        .iter()
-        .map(|group| describe_group(group))
-        .collect();
+    let names: Vec<_> = tied_groups.iter().map(|group| describe_group(group)).collect();
     let gap_phrase =
         ratio(tied_groups[0], tied_groups[tied_groups.len() - 1]).map(|ratio| match ratio < 2.0 {
             true => format!(" of {}", percent(ratio - 1.0)),
             false => format!(" of {}", format_factor(ratio)),
         });
-    let remedy = match tied_groups
-        .iter()
-        .any(|group| group.runs.len() < MIN_REPETITIONS)
-    {
+    let remedy = match tied_groups.iter().any(|group| group.runs.len() < MIN_REPETITIONS) {
         true => format!(" (--repeat {MIN_REPETITIONS} resolves smaller differences)"),
         false => String::new(),
     };

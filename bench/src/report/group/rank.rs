@@ -127,11 +127,7 @@ impl RunGroup<'_> {
         let (our_samples, their_samples) = (self.samples(&select), other.samples(&select));
         let is_large = other.median(&select) > scatter * self.median(&select);
         // Repetitions show the actual noise, which may be larger than the usual scatter.
-        if is_large
-            && our_samples
-                .iter()
-                .all(|low| their_samples.iter().all(|high| low < high))
-        {
+        if is_large && our_samples.iter().all(|low| their_samples.iter().all(|high| low < high)) {
             return true;
         }
         // Bonferroni's correction: the confidence holds for the whole ranking.
@@ -180,9 +176,8 @@ pub(super) fn assign_ranks(groups: &mut [RunGroup<'_>]) {
         let is_result = group.is_valid() && group.is_safe() && !group.ignores_reads;
         is_result && !run.is_baseline() && run.rate_percent.is_none()
     };
-    let mut unranked_indexes: Vec<_> = (0..groups.len())
-        .filter(|index| is_rankable(&groups[*index]))
-        .collect();
+    let mut unranked_indexes: Vec<_> =
+        (0..groups.len()).filter(|index| is_rankable(&groups[*index])).collect();
     while let Some(first_index) = unranked_indexes.first().copied() {
         let is_same_work = |index: &usize| groups[*index].cohort() == groups[first_index].cohort();
         let (mut remaining_indexes, other_indexes): (Vec<_>, Vec<_>) =
@@ -196,9 +191,7 @@ pub(super) fn assign_ranks(groups: &mut [RunGroup<'_>]) {
         // This ends because no group is ahead of the one with the best median.
         while !remaining_indexes.is_empty() {
             let is_beaten = |index: &usize| {
-                remaining_indexes
-                    .iter()
-                    .any(|rival| groups[*rival].is_ahead_of(&groups[*index]))
+                remaining_indexes.iter().any(|rival| groups[*rival].is_ahead_of(&groups[*index]))
             };
             let (beaten_indexes, unbeaten_indexes): (Vec<_>, Vec<_>) =
                 remaining_indexes.iter().copied().partition(is_beaten);

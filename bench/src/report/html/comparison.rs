@@ -25,28 +25,15 @@ const IS_CONTENDED: IsShown = |groups| groups.iter().any(RunGroup::is_contended)
 
 const COLUMNS: [Column; 14] = [
     ("outage", HAS_FAULTS, summary::format_outages),
-    ("p50", HAS_NO_READS, |g| {
-        g.percentile(0.5, |run| Some(run.latency_us), |l| l.p50)
-    }),
-    ("p99", HAS_NO_READS, |g| {
-        g.percentile(0.99, |run| Some(run.latency_us), |l| l.p99)
-    }),
-    ("read p50", HAS_READS, |g| {
-        g.percentile(0.5, |run| run.reads_us, |l| l.p50)
-    }),
+    ("p50", HAS_NO_READS, |g| g.percentile(0.5, |run| Some(run.latency_us), |l| l.p50)),
+    ("p99", HAS_NO_READS, |g| g.percentile(0.99, |run| Some(run.latency_us), |l| l.p99)),
+    ("read p50", HAS_READS, |g| g.percentile(0.5, |run| run.reads_us, |l| l.p50)),
     ("read p99", HAS_READS, |g| {
         g.subset_percentile(0.99, |run| run.read_ratio, |run| run.reads_us, |l| l.p99)
     }),
-    ("write p50", HAS_READS, |g| {
-        g.percentile(0.5, |run| run.writes_us, |l| l.p50)
-    }),
+    ("write p50", HAS_READS, |g| g.percentile(0.5, |run| run.writes_us, |l| l.p50)),
     ("write p99", HAS_READS, |g| {
-        g.subset_percentile(
-            0.99,
-            |run| 1.0 - run.read_ratio,
-            |run| run.writes_us,
-            |l| l.p99,
-        )
+        g.subset_percentile(0.99, |run| 1.0 - run.read_ratio, |run| run.writes_us, |l| l.p99)
     }),
     ("max", ALWAYS, |g| micros(g.response_time(|l| l.max))),
     ("retries/op", IS_CONTENDED, |g| {
@@ -55,16 +42,10 @@ const COLUMNS: [Column; 14] = [
     ("longest stall", IS_CONTENDED, |g| {
         micros(g.optional_median(|run| run.longest_stall_ms) * 1e3)
     }),
-    ("fairness", IS_CONTENDED, |g| {
-        decimals(g.optional_median(|run| run.fairness), 2)
-    }),
+    ("fairness", IS_CONTENDED, |g| decimals(g.optional_median(|run| run.fairness), 2)),
     ("failed", ALWAYS, |g| g.count(|run| run.failed).to_string()),
-    ("aborted", ALWAYS, |g| {
-        g.count(|run| run.aborted).to_string()
-    }),
-    ("timed out", ALWAYS, |g| {
-        g.count(|run| run.timeouts).to_string()
-    }),
+    ("aborted", ALWAYS, |g| g.count(|run| run.aborted).to_string()),
+    ("timed out", ALWAYS, |g| g.count(|run| run.timeouts).to_string()),
 ];
 
 /// The load, if it is the same for all groups.
@@ -104,9 +85,7 @@ pub(super) fn comparison(groups: &[RunGroup<'_>]) -> Markup {
     let is_shown = |(_, is_needed, _): &&Column| is_needed(groups);
     let columns: Vec<_> = COLUMNS.iter().filter(is_shown).collect();
     let titles = columns.iter().map(|column| column.0);
-    let titles = ["algorithm", "rank", "operations/s"]
-        .into_iter()
-        .chain(titles);
+    let titles = ["algorithm", "rank", "operations/s"].into_iter().chain(titles);
     let mut grid = Grid::new("Comparison", titles, 0);
     for cohort in cohorts(groups) {
         let safe_groups = cohort.iter().filter(|group| group.is_safe());
@@ -125,11 +104,7 @@ pub(super) fn comparison(groups: &[RunGroup<'_>]) -> Markup {
                     @if !range.is_empty() { small { (range) } }
                     @if !run.is_baseline() { (bar(run, group.goodput() / best_goodput)) }
                 });
-                cells.extend(
-                    columns
-                        .iter()
-                        .map(|column| unbreakable_figure(&column.2(group))),
-                );
+                cells.extend(columns.iter().map(|column| unbreakable_figure(&column.2(group))));
             } else {
                 cells.push(text_cell("no figures: a safety property was broken"));
             }
@@ -156,11 +131,7 @@ pub(super) fn sites(groups: &[RunGroup<'_>]) -> Option<Markup> {
     let rows = sites::rows(&sorted(groups));
     let columns = sites::Column::with_values(&rows);
     let titles = columns.iter().map(|column| column.title.as_str());
-    let mut grid = Grid::new(
-        "Latency by location",
-        ["algorithm"].into_iter().chain(titles),
-        0,
-    );
+    let mut grid = Grid::new("Latency by location", ["algorithm"].into_iter().chain(titles), 0);
     let is_median = |column: &&sites::Column| column.statistic == sites::Statistic::Median;
     let medians = columns.iter().filter(is_median);
     let medians = medians.flat_map(|column| rows.iter().map(|(_, row)| column.value(row)));
@@ -178,9 +149,8 @@ pub(super) fn sites(groups: &[RunGroup<'_>]) -> Option<Markup> {
         grid.set_heading(&format!("Clients in {}", conditions::printable(&row.name)));
         grid.add_row(&row_label(run, &name), group.is_valid(), &cells);
     }
-    let has_prediction = columns
-        .iter()
-        .any(|column| column.statistic == sites::Statistic::Predicted);
+    let has_prediction =
+        columns.iter().any(|column| column.statistic == sites::Statistic::Predicted);
     (!columns.is_empty()).then(|| html! {
         (grid.finish())
         @if has_prediction { p.faint {

@@ -32,11 +32,7 @@ impl Grid {
 
     /// Puts the following rows under a heading, unless they are already.
     pub(super) fn set_heading(&mut self, heading: &str) {
-        if self
-            .bodies
-            .last()
-            .is_none_or(|(last_heading, _)| last_heading != heading)
-        {
+        if self.bodies.last().is_none_or(|(last_heading, _)| last_heading != heading) {
             self.bodies.push((heading.to_owned(), Vec::new()));
         }
     }

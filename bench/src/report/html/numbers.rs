@@ -12,10 +12,7 @@ pub(super) fn prevent_line_breaks(page: &str) -> String {
         }
         _ => part.to_owned(),
     };
-    page.split('<')
-        .map(convert_element)
-        .collect::<Vec<_>>()
-        .join("<")
+    page.split('<').map(convert_element).collect::<Vec<_>>().join("<")
 }
 
 fn prevent_breaks_in_text(text: &str) -> String {

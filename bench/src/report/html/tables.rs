@@ -22,10 +22,7 @@ use maud::{Markup, html};
 pub(super) fn detail_tables(groups: &[RunGroup<'_>]) -> Vec<Part> {
     vec![
         part("Faults", faults(groups)),
-        part(
-            "What a closed loop would not have seen",
-            coordinated_omission(groups),
-        ),
+        part("What a closed loop would not have seen", coordinated_omission(groups)),
         part("Latency of all operations", percentiles(groups)),
         part("Cost of one operation, all nodes together", costs(groups)),
         part("One commit and its lower bound", lower_bounds(groups)),
@@ -121,9 +118,7 @@ fn costs(groups: &[RunGroup<'_>]) -> Markup {
 /// The lower bound of one client's commit, where that was measured.
 fn lower_bounds(groups: &[RunGroup<'_>]) -> Option<Markup> {
     let runs = groups.iter().flat_map(|group| &group.runs);
-    let rows: Vec<_> = runs
-        .filter_map(|run| Some((*run, run.floor.as_ref()?)))
-        .collect();
+    let rows: Vec<_> = runs.filter_map(|run| Some((*run, run.floor.as_ref()?))).collect();
     (!rows.is_empty()).then(|| html! {
         ul { @for (run, floor) in rows { li { (distinct_title(groups, run)) ": " (floor.to_string()) } } }
     })
@@ -155,19 +150,14 @@ fn faults(groups: &[RunGroup<'_>]) -> Option<Markup> {
                 summary::format_outage(run, fault, outage_ms),
                 format_ms(measured_fault.and_then(|fault| fault.served_ms)),
             ];
-            let phases = measured_fault
-                .and_then(summary::recovery_phases)
-                .unwrap_or([("", None); 4]);
+            let phases =
+                measured_fault.and_then(summary::recovery_phases).unwrap_or([("", None); 4]);
             cells.extend(phases.map(|(_, phase)| format_ms(phase)));
             cells.push(format_ms(
                 measured_fault.and_then(|fault| Some(fault.recovery?.resolution_ms)),
             ));
             let cells: Vec<_> = cells.into_iter().map(text_cell).collect();
-            grid.add_row(
-                &row_label(run, &distinct_title(groups, run)),
-                run.verdict.valid,
-                &cells,
-            );
+            grid.add_row(&row_label(run, &distinct_title(groups, run)), run.verdict.valid, &cells);
         }
     }
     let mut median_grid = Grid::new("Outages", outages::COLUMNS, 2);
@@ -196,14 +186,7 @@ pub(super) fn searches(results: &[SearchResult<'_>]) -> Part {
     let Some(first_result) = results.first() else {
         return part("", None);
     };
-    let columns = [
-        "algorithm",
-        "rates tried",
-        "operations/s",
-        "share",
-        "p50",
-        "p99",
-    ];
+    let columns = ["algorithm", "rates tried", "operations/s", "share", "p50", "p99"];
     let mut grid = Grid::new("Highest rate", columns, 0);
     for result in results {
         let cells = [
@@ -234,10 +217,7 @@ pub(super) fn searches(results: &[SearchResult<'_>]) -> Part {
         }
     };
     let p99_bound = micros(first_result.bound_us as f64);
-    part(
-        &format!("Highest rate with the 99th percentile within {p99_bound}"),
-        content,
-    )
+    part(&format!("Highest rate with the 99th percentile within {p99_bound}"), content)
 }
 
 /// Response and service time of open loops side by side.

@@ -30,11 +30,7 @@ const TERMS: [Term; 19] = [
         |group| group.first().mode == Loop::Open,
         "Open loop: operations start at a given rate, however slow the responses are. Ranked by p99, or by operations not completed if these exceed 2 %.",
     ),
-    (
-        "operations/s",
-        |_| true,
-        "Goodput: only operations that completed count.",
-    ),
+    ("operations/s", |_| true, "Goodput: only operations that completed count."),
     (
         "p50, p99",
         |_| true,
@@ -57,13 +53,7 @@ const TERMS: [Term; 19] = [
     ),
     (
         "delay",
-        |group| {
-            group
-                .first()
-                .link
-                .as_ref()
-                .is_some_and(|link| link.contains("delay="))
-        },
+        |group| group.first().link.as_ref().is_some_and(|link| link.contains("delay=")),
         "The emulated one-way delay between two nodes.",
     ),
     (
@@ -73,12 +63,7 @@ const TERMS: [Term; 19] = [
     ),
     (
         "proposers",
-        |group| {
-            group
-                .first()
-                .swept
-                .contains(&crate::report::model::Setting::Proposers)
-        },
+        |group| group.first().swept.contains(&crate::report::model::Setting::Proposers),
         "The number of nodes that have clients. In Paxos each of them proposes by itself.",
     ),
     (

@@ -24,11 +24,7 @@ pub struct Load {
 /// The load of a report that does not describe its own.
 impl Default for Load {
     fn default() -> Self {
-        Self {
-            version: 1,
-            participants: None,
-            site_keys: None,
-        }
+        Self { version: 1, participants: None, site_keys: None }
     }
 }
 
@@ -36,10 +32,7 @@ impl Load {
     /// The load of this release.
     #[must_use]
     pub fn current() -> Self {
-        Self {
-            version: 2,
-            ..Self::default()
-        }
+        Self { version: 2, ..Self::default() }
     }
 
     pub(crate) fn is_default(&self) -> bool {
@@ -48,11 +41,7 @@ impl Load {
 
     /// The settings that differ from their defaults: `2 participants`.
     pub(crate) fn phrases(&self) -> Vec<String> {
-        let Self {
-            version: _,
-            participants,
-            site_keys,
-        } = self;
+        let Self { version: _, participants, site_keys } = self;
         let participants = participants.map(|count| count_with_noun(count.into(), "participant"));
         let site_keys = site_keys.map(|share| format!("{} site keys", percent(share)));
         participants.into_iter().chain(site_keys).collect()
@@ -68,14 +57,10 @@ impl Load {
         let field_names: BTreeSet<_> = objects.flat_map(serde_json::Map::keys).collect();
         let describe_difference = |name: &String| {
             let [ours, theirs] = json_loads.each_ref().map(|load| {
-                load.get(name)
-                    .map_or_else(|| "default".to_owned(), ToString::to_string)
+                load.get(name).map_or_else(|| "default".to_owned(), ToString::to_string)
             });
             (ours != theirs).then(|| format!("load {name} {ours} and {theirs}"))
         };
-        field_names
-            .into_iter()
-            .filter_map(describe_difference)
-            .collect()
+        field_names.into_iter().filter_map(describe_difference).collect()
     }
 }

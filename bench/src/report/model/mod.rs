@@ -48,13 +48,7 @@ impl Report {
     /// A report of the current schema, without searches.
     #[must_use]
     pub const fn new(command: String, environment: Environment, runs: Vec<Run>) -> Self {
-        Self {
-            schema: SCHEMA,
-            command,
-            environment,
-            runs,
-            searches: Vec::new(),
-        }
+        Self { schema: SCHEMA, command, environment, runs, searches: Vec::new() }
     }
 }
 
@@ -145,12 +139,7 @@ mod tests {
         run.timeline[0].p50 = 0;
         let value = serde_json::to_value(&report).unwrap();
         let first_run = &value["runs"][0];
-        for name in [
-            "latency_us",
-            "per_operation",
-            "throughput_ops",
-            "rss_bytes_max",
-        ] {
+        for name in ["latency_us", "per_operation", "throughput_ops", "rss_bytes_max"] {
             assert!(first_run[name].is_null(), "{name}");
         }
         assert!(first_run["timeline"][0]["p50"].is_null());
@@ -186,10 +175,7 @@ mod tests {
     fn a_report_of_the_first_release_reads_the_same() {
         let zero_stages_json = serde_json::to_string(&Stages::default()).unwrap();
         let old_json = SAMPLE
-            .replace(
-                "\"stages_us\": null",
-                &format!("\"stages_us\": {zero_stages_json}"),
-            )
+            .replace("\"stages_us\": null", &format!("\"stages_us\": {zero_stages_json}"))
             .replace("\"rss_bytes_max\": null", "\"rss_bytes_max\": 0");
         assert_ne!(old_json, SAMPLE);
         let [old_report, new_report] =

@@ -55,11 +55,7 @@ pub struct Run {
     /// Where clients and nodes ran, such as `same host`.
     pub placement: String,
     /// How the data was split; `groups` and `shards` in the file.
-    #[serde(
-        flatten,
-        serialize_with = "serialize_split",
-        deserialize_with = "deserialize_split"
-    )]
+    #[serde(flatten, serialize_with = "serialize_split", deserialize_with = "deserialize_split")]
     pub split: Split,
     /// Length of the measurement window in seconds.
     pub seconds: f64,
@@ -248,9 +244,7 @@ impl Run {
     #[must_use]
     pub fn variant(&self) -> String {
         let options = self.options.iter();
-        let options: Vec<_> = options
-            .map(|(name, value)| format!("{name}={value}"))
-            .collect();
+        let options: Vec<_> = options.map(|(name, value)| format!("{name}={value}")).collect();
         match options.is_empty() {
             true => self.algorithm.clone(),
             false => format!("{}:{}", self.algorithm, options.join("+")),

@@ -26,13 +26,7 @@ impl Search {
     /// A search that has not tried a rate yet.
     #[must_use]
     pub const fn new(algorithm: String, repetition: u32, bound_us: u64) -> Self {
-        Self {
-            algorithm,
-            repetition,
-            bound_us,
-            rate: None,
-            steps: Vec::new(),
-        }
+        Self { algorithm, repetition, bound_us, rate: None, steps: Vec::new() }
     }
 }
 

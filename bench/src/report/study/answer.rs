@@ -95,13 +95,7 @@ impl<'g, 'a> Results<'g, 'a> {
         values.dedup();
         let [lowest_value, highest_value] =
             [values.first(), values.last()].map(|value| value.map_or(f64::NAN, |v| *v));
-        Self {
-            rows,
-            axis,
-            values,
-            lowest_value,
-            highest_value,
-        }
+        Self { rows, axis, values, lowest_value, highest_value }
     }
 
     fn throughput(&self) -> Draft {
@@ -127,15 +121,10 @@ impl<'g, 'a> Results<'g, 'a> {
         let subject = format!("Writes/s with {}", phrase(self.axis, self.highest_value));
         let livelocked_runs =
             self.rows_with(|group| is_usable(group) && group.livelock_count() > 0);
-        let lacks_backoff = |run: &&Run| {
-            run.options
-                .get("backoff")
-                .is_some_and(|policy| policy == "none")
-        };
-        let livelock_subject = format!(
-            "Livelock with a timeout of {}",
-            short_time(timeout_ms as f64 * 1e3)
-        );
+        let lacks_backoff =
+            |run: &&Run| run.options.get("backoff").is_some_and(|policy| policy == "none");
+        let livelock_subject =
+            format!("Livelock with a timeout of {}", short_time(timeout_ms as f64 * 1e3));
         let livelock_sentence = match livelocked_runs.iter().all(lacks_backoff) {
             true if livelocked_runs.is_empty() => None,
             true => Some(format!("{livelock_subject}: only without back-off.")),
@@ -144,14 +133,8 @@ impl<'g, 'a> Results<'g, 'a> {
         let mut columns = self.goodput_columns();
         columns.retain(|(_, _, value)| [self.lowest_value, self.highest_value].contains(value));
         columns.extend(self.columns_at_highest(&[
-            (
-                &format!("retries per write with {}", self.highest_value),
-                Measure::Retries,
-            ),
-            (
-                &format!("fairness with {}", self.highest_value),
-                Measure::Fairness,
-            ),
+            (&format!("retries per write with {}", self.highest_value), Measure::Retries),
+            (&format!("fairness with {}", self.highest_value), Measure::Fairness),
         ]));
         (
             vec![
@@ -164,17 +147,10 @@ impl<'g, 'a> Results<'g, 'a> {
 
     fn failover(&self, downtime_ms: u64) -> Draft {
         let count_kills = |group: &RunGroup<'_>| -> usize {
-            group
-                .runs
-                .iter()
-                .map(|run| Measure::WriteOutage.samples(run).len())
-                .sum()
+            group.runs.iter().map(|run| Measure::WriteOutage.samples(run).len()).sum()
         };
-        let min_kills = self
-            .groups_at_highest()
-            .filter(|group| is_usable(group))
-            .map(count_kills)
-            .min();
+        let min_kills =
+            self.groups_at_highest().filter(|group| is_usable(group)).map(count_kills).min();
         let outage_subject = format!(
             "Write outage, median of {}",
             count_with_noun(min_kills.unwrap_or(0) as f64, "kill")
@@ -184,9 +160,8 @@ impl<'g, 'a> Results<'g, 'a> {
             short_time(downtime_ms as f64 * 1e3)
         );
         // The outage of transactions is the downtime of their participant, which the study chose.
-        let replication_groups = self
-            .groups_at_highest()
-            .filter(|group| group.family == Family::Replication);
+        let replication_groups =
+            self.groups_at_highest().filter(|group| group.family == Family::Replication);
         (
             vec![
                 self.ranking_sentence(&outage_subject, Measure::WriteOutage, replication_groups),
@@ -206,12 +181,9 @@ impl<'g, 'a> Results<'g, 'a> {
     }
 
     fn regions(&self) -> Draft {
-        let region = self
-            .groups_at_highest()
-            .find_map(|group| group.first().regions.first());
-        let leader_location = region.map_or("on node 1".to_owned(), |region| {
-            format!("in {}", printable(region))
-        });
+        let region = self.groups_at_highest().find_map(|group| group.first().regions.first());
+        let leader_location =
+            region.map_or("on node 1".to_owned(), |region| format!("in {}", printable(region)));
         let writes_subject = format!("Writes, mean of the sites, any leader {leader_location}");
         (
             vec![
@@ -230,11 +202,7 @@ impl<'g, 'a> Results<'g, 'a> {
             let goodput = |nodes| Measure::Goodput.median_of(self.group_at(row, nodes)?);
             let share = goodput(self.highest_value)?
                 / goodput(self.lowest_value).filter(|rate| *rate > 0.0)?;
-            Some(format!(
-                "{} {}",
-                self.short_name(row[0].first()),
-                percent(share)
-            ))
+            Some(format!("{} {}", self.short_name(row[0].first()), percent(share)))
         };
         let shares: Vec<_> = self.rows.iter().filter_map(describe_share).collect();
         let sentence = format!(
@@ -244,10 +212,7 @@ impl<'g, 'a> Results<'g, 'a> {
             count_with_noun(host_count.max(1) as f64, "machine"),
             shares.join(", ")
         );
-        (
-            vec![(!shares.is_empty()).then_some(sentence)],
-            self.goodput_columns(),
-        )
+        (vec![(!shares.is_empty()).then_some(sentence)], self.goodput_columns())
     }
 
     /// Names the rows that lack figures, so that no answer looks complete without them.
@@ -275,13 +240,10 @@ impl<'g, 'a> Results<'g, 'a> {
             Measure::Goodput => (-1.0, " > "),
             _ => (1.0, " < "),
         };
-        let mut ranked_groups: Vec<_> = groups
-            .filter_map(|group| Some((group, measure.median_of(group)?)))
-            .collect();
+        let mut ranked_groups: Vec<_> =
+            groups.filter_map(|group| Some((group, measure.median_of(group)?))).collect();
         ranked_groups.sort_by(|(a, a_median), (b, b_median)| {
-            a.family
-                .cmp(&b.family)
-                .then((sign * a_median).total_cmp(&(sign * b_median)))
+            a.family.cmp(&b.family).then((sign * a_median).total_cmp(&(sign * b_median)))
         });
         let (mut text, mut previous_group) = (subject.to_owned(), None::<&RunGroup<'_>>);
         for (group, value) in ranked_groups {
@@ -328,32 +290,23 @@ impl<'g, 'a> Results<'g, 'a> {
 
     /// The first run of each row in which some group matches.
     fn rows_with(&self, matches: impl Fn(&RunGroup<'_>) -> bool) -> Vec<&'a Run> {
-        let rows = self
-            .rows
-            .iter()
-            .filter(|row| row.iter().any(|group| matches(group)));
+        let rows = self.rows.iter().filter(|row| row.iter().any(|group| matches(group)));
         rows.map(|row| row[0].runs[0]).collect()
     }
 
     fn group_at(&self, row: &[&'g RunGroup<'a>], value: f64) -> Option<&'g RunGroup<'a>> {
-        row.iter()
-            .copied()
-            .find(|group| group.first().setting(self.axis) == value)
+        row.iter().copied().find(|group| group.first().setting(self.axis) == value)
     }
 
     fn groups_at_highest(&self) -> impl Iterator<Item = &'g RunGroup<'a>> {
-        self.rows
-            .iter()
-            .filter_map(|row| self.group_at(row, self.highest_value))
+        self.rows.iter().filter_map(|row| self.group_at(row, self.highest_value))
     }
 
     /// The first variant of each algorithm, or all variants if there is only one algorithm.
     fn representatives(&self) -> impl Iterator<Item = &'g RunGroup<'a>> {
         let mut first_variants: Vec<&RunGroup<'_>> = Vec::new();
         for group in self.groups_at_highest() {
-            if first_variants
-                .iter()
-                .all(|first| first.first().algorithm != group.first().algorithm)
+            if first_variants.iter().all(|first| first.first().algorithm != group.first().algorithm)
             {
                 first_variants.push(group);
             }
@@ -366,11 +319,7 @@ impl<'g, 'a> Results<'g, 'a> {
 
     fn goodput_columns(&self) -> Vec<ColumnSpec> {
         let spec = |value: &f64| {
-            (
-                format!("writes/s, {}", phrase(self.axis, *value)),
-                Measure::Goodput,
-                *value,
-            )
+            (format!("writes/s, {}", phrase(self.axis, *value)), Measure::Goodput, *value)
         };
         self.values.iter().map(spec).collect()
     }
@@ -389,25 +338,20 @@ impl<'g, 'a> Results<'g, 'a> {
                 .map(|candidate| candidate == measure)
         };
         let build_column = |(title, measure, axis_value): &ColumnSpec| {
-            let same_unit_specs = specs
-                .iter()
-                .filter(|spec| unit_key(spec.1) == unit_key(*measure));
+            let same_unit_specs =
+                specs.iter().filter(|spec| unit_key(spec.1) == unit_key(*measure));
             let values = same_unit_specs.flat_map(|(_, measure, axis_value)| {
                 self.rows
                     .iter()
                     .filter_map(|row| measure.median_of(self.group_at(row, *axis_value)?))
             });
-            let full_bar_value = values
-                .filter(|value| value.is_finite())
-                .fold(f64::MIN_POSITIVE, f64::max);
+            let full_bar_value =
+                values.filter(|value| value.is_finite()).fold(f64::MIN_POSITIVE, f64::max);
             let cells = self
                 .rows
                 .iter()
                 .map(|row| Cell::new(self.group_at(row, *axis_value), *measure, full_bar_value));
-            Column {
-                title: title.clone(),
-                cells: cells.collect(),
-            }
+            Column { title: title.clone(), cells: cells.collect() }
         };
         specs.iter().map(build_column).collect()
     }

@@ -44,9 +44,7 @@ impl Measure {
         let per_fault = |select: fn(&FaultReport) -> Option<Option<f64>>| {
             let injected_faults = run.faults.iter().filter(|fault| !fault.skipped);
             let times = injected_faults.filter_map(select);
-            times
-                .map(|ms| ms.map_or(f64::INFINITY, |ms| ms * 1e3))
-                .collect()
+            times.map(|ms| ms.map_or(f64::INFINITY, |ms| ms * 1e3)).collect()
         };
         let value = match self {
             Self::Goodput => Some(run.throughput_ops),
@@ -63,12 +61,7 @@ impl Measure {
             // A kill that left nothing in doubt says nothing about blocking.
             Self::InDoubt => {
                 return per_fault(|fault| {
-                    Some(
-                        fault
-                            .in_doubt
-                            .filter(|in_doubt| in_doubt.transactions > 0)?
-                            .ms,
-                    )
+                    Some(fault.in_doubt.filter(|in_doubt| in_doubt.transactions > 0)?.ms)
                 });
             }
         };
@@ -77,11 +70,7 @@ impl Measure {
 
     /// The median of all samples. None if there are none, or a run is invalid.
     pub(super) fn median_of(self, group: &RunGroup<'_>) -> Option<f64> {
-        let samples: Vec<_> = group
-            .runs
-            .iter()
-            .flat_map(|run| self.samples(run))
-            .collect();
+        let samples: Vec<_> = group.runs.iter().flat_map(|run| self.samples(run)).collect();
         median(&samples).filter(|_| is_usable(group))
     }
 

@@ -2,18 +2,13 @@ use super::{Experiment, Study, Topic};
 use crate::report::model::{Environment, FaultReport, InDoubt, Latency, Outage, Report, Run, Site};
 
 fn latency(p50: u64) -> Option<Latency> {
-    Some(Latency {
-        p50,
-        ..Latency::default()
-    })
+    Some(Latency { p50, ..Latency::default() })
 }
 
 /// A valid run of a variant with at most one option.
 fn run(variant: &str, customize: impl FnOnce(&mut Run)) -> Run {
     let (algorithm, option) = variant.split_once(':').unwrap_or((variant, ""));
-    let option = option
-        .split_once('=')
-        .map(|(name, value)| (name.into(), value.into()));
+    let option = option.split_once('=').map(|(name, value)| (name.into(), value.into()));
     let mut run = Run {
         algorithm: algorithm.into(),
         options: option.into_iter().collect(),
@@ -30,15 +25,8 @@ fn run(variant: &str, customize: impl FnOnce(&mut Run)) -> Run {
 }
 
 fn experiment(topic: Topic, runs: impl IntoIterator<Item = Run>) -> Experiment {
-    let report = Report::new(
-        String::new(),
-        Environment::default(),
-        runs.into_iter().collect(),
-    );
-    Experiment {
-        topic: Some(topic),
-        ..Experiment::new("name", "Title", "Question?", report)
-    }
+    let report = Report::new(String::new(), Environment::default(), runs.into_iter().collect());
+    Experiment { topic: Some(topic), ..Experiment::new("name", "Title", "Question?", report) }
 }
 
 fn answer(topic: Topic, runs: impl IntoIterator<Item = Run>) -> String {
@@ -70,12 +58,8 @@ fn latency_is_answered_in_latencies_for_all_five_in_any_order() {
 fn every_output_opens_with_the_answer_and_names_invalid_runs() {
     let runs = [
         run("raft", |_| {}),
-        run("raft", |run| {
-            (run.clients, run.throughput_ops) = (64, 20_000.0)
-        }),
-        run("paxos", |run| {
-            (run.clients, run.verdict.valid) = (64, false)
-        }),
+        run("raft", |run| (run.clients, run.throughput_ops) = (64, 20_000.0)),
+        run("paxos", |run| (run.clients, run.verdict.valid) = (64, false)),
     ];
     let experiments = [experiment(Topic::Throughput, runs)];
     let study = Study::new("study", &experiments);
@@ -84,17 +68,9 @@ fn every_output_opens_with_the_answer_and_names_invalid_runs() {
     let json: serde_json::Value = serde_json::from_str(&study.to_json()).unwrap();
     assert_eq!(json["answers"]["name"], expected);
     let page = study.to_html();
-    let ordered_fragments = [
-        "raft 20\u{a0}000.",
-        "class=\"bars\"",
-        "<details>",
-        "class=\"conclusions\"",
-    ];
-    assert!(
-        ordered_fragments
-            .map(|part| page.find(part).expect(part))
-            .is_sorted()
-    );
+    let ordered_fragments =
+        ["raft 20\u{a0}000.", "class=\"bars\"", "<details>", "class=\"conclusions\""];
+    assert!(ordered_fragments.map(|part| page.find(part).expect(part)).is_sorted());
     assert_eq!(answer(Topic::Size, []), "Nothing was measured.");
 }
 
@@ -103,11 +79,7 @@ fn failover_counts_endless_outages_and_ignores_kills_that_left_nothing_in_doubt(
     let run_with_kills = |name, kills: [(Option<f64>, u64); 3]| {
         let fault = |(ms, transactions)| FaultReport {
             writes: Some(Outage { ms }),
-            in_doubt: Some(InDoubt {
-                transactions,
-                locks: transactions,
-                ms,
-            }),
+            in_doubt: Some(InDoubt { transactions, locks: transactions, ms }),
             ..FaultReport::default()
         };
         run(name, |run| run.faults = kills.map(fault).into())
@@ -115,10 +87,7 @@ fn failover_counts_endless_outages_and_ignores_kills_that_left_nothing_in_doubt(
     let runs = [
         run_with_kills("paxos", [(Some(10.0), 0), (None, 0), (None, 0)]),
         run_with_kills("raft", [(Some(200.0), 0); 3]),
-        run_with_kills(
-            "twophase",
-            [(Some(0.0), 0), (Some(0.0), 0), (Some(1_600.0), 4)],
-        ),
+        run_with_kills("twophase", [(Some(0.0), 0), (Some(0.0), 0), (Some(1_600.0), 4)]),
         run_with_kills("threephase:bound=40ms", [(Some(400.0), 4); 3]),
     ];
     assert_eq!(
@@ -143,10 +112,7 @@ fn a_livelock_is_blamed_on_missing_backoff_only_if_backoff_prevented_it() {
 
 #[test]
 fn regions_count_equally_and_the_answer_names_the_leaders_region() {
-    let site = |microseconds| Site {
-        writes_us: latency(microseconds),
-        ..Site::default()
-    };
+    let site = |microseconds| Site { writes_us: latency(microseconds), ..Site::default() };
     let raft = run("raft", |run| {
         (run.regions, run.sites) = (vec!["<b>".into()], vec![site(20_000), site(200_000)])
     });

@@ -42,12 +42,7 @@ fn points(panel: &Panel<'_>, series: &Series<'_>, figure: Figure) -> Vec<Point> 
             is_livelocked: group.livelock_count() > 0,
         })
     };
-    panel
-        .values
-        .iter()
-        .enumerate()
-        .filter_map(to_point)
-        .collect()
+    panel.values.iter().enumerate().filter_map(to_point).collect()
 }
 
 /// The vertical axis. Its ticks are evenly spaced; a logarithmic axis may start with a tick for zero.
@@ -59,41 +54,23 @@ struct VerticalScale {
 impl VerticalScale {
     fn covering(values: &[f64]) -> Self {
         let max_value = values.iter().copied().fold(0.0, f64::max);
-        let positive_values = values
-            .iter()
-            .copied()
-            .filter(|value| *value >= LOG_AXIS_MIN);
+        let positive_values = values.iter().copied().filter(|value| *value >= LOG_AXIS_MIN);
         let min_positive_value = positive_values.fold(max_value, f64::min);
         if max_value > MAX_LINEAR_SPAN * min_positive_value {
             let powers =
                 min_positive_value.log10().floor() as i32..=max_value.log10().ceil() as i32;
-            let zero_tick = values
-                .iter()
-                .any(|value| *value < LOG_AXIS_MIN)
-                .then_some(0.0);
+            let zero_tick = values.iter().any(|value| *value < LOG_AXIS_MIN).then_some(0.0);
             return Self {
-                ticks: zero_tick
-                    .into_iter()
-                    .chain(powers.map(|p| 10_f64.powi(p)))
-                    .collect(),
+                ticks: zero_tick.into_iter().chain(powers.map(|p| 10_f64.powi(p))).collect(),
                 is_logarithmic: true,
             };
         }
-        let max_value = if max_value < 5.0 * LOG_AXIS_MIN {
-            1.0
-        } else {
-            max_value
-        };
+        let max_value = if max_value < 5.0 * LOG_AXIS_MIN { 1.0 } else { max_value };
         let unit = 10_f64.powf((max_value / 5.0).log10().floor());
         let mut steps = [1.0, 2.0, 5.0].into_iter().map(|step| step * unit);
-        let step = steps
-            .find(|step| max_value <= 5.0 * step)
-            .unwrap_or(10.0 * unit);
+        let step = steps.find(|step| max_value <= 5.0 * step).unwrap_or(10.0 * unit);
         let ticks = 0..=(max_value / step).ceil() as u32;
-        Self {
-            ticks: ticks.map(|tick| f64::from(tick) * step).collect(),
-            is_logarithmic: false,
-        }
+        Self { ticks: ticks.map(|tick| f64::from(tick) * step).collect(), is_logarithmic: false }
     }
 
     /// The height of a value, counted in ticks.
@@ -114,9 +91,7 @@ pub(in crate::report) fn chart(axis: Setting, panel: &Panel<'_>, figure: Figure)
     let series = panel.series.iter();
     let series: Vec<_> = series.map(|s| (s, points(panel, s, figure))).collect();
     let all_points = series.iter().flat_map(|(_, points)| points);
-    let values: Vec<_> = all_points
-        .flat_map(|point| [point.range.0, point.range.1])
-        .collect();
+    let values: Vec<_> = all_points.flat_map(|point| [point.range.0, point.range.1]).collect();
     if values.is_empty() {
         return None;
     }
@@ -135,21 +110,14 @@ pub(in crate::report) fn chart(axis: Setting, panel: &Panel<'_>, figure: Figure)
     let format_y = |y: f64| figure.format_value(y_scale.ticks[y.round() as usize]);
     let x_axis = Axis(-0.45..x_tick_count as f64 - 0.55, x_tick_count, &format_x);
     let y_axis = Axis(0.0..(y_tick_count - 1) as f64, y_tick_count, &format_y);
-    let scale_suffix = if y_scale.is_logarithmic {
-        ", log scale"
-    } else {
-        ""
-    };
+    let scale_suffix = if y_scale.is_logarithmic { ", log scale" } else { "" };
     let name = format!("{} by {}", figure.title(), axis.label());
     // A long caption shrinks to fit. A character is about 0.6 of the font size wide.
-    let caption_size = ((WIDTH - 12.0) / (0.6 * panel.caption.chars().count() as f64))
-        .floor()
-        .min(14.0);
+    let caption_size =
+        ((WIDTH - 12.0) / (0.6 * panel.caption.chars().count() as f64)).floor().min(14.0);
     render_svg(&name, (42, 6), x_axis, y_axis, |chart| {
         for (series_index, (Series { style, .. }, points)) in series.iter().enumerate() {
-            let medians = points
-                .iter()
-                .map(|point| coordinates(series_index, point, point.median));
+            let medians = points.iter().map(|point| coordinates(series_index, point, point.median));
             chart.draw_series(style.line(medians.collect(), style.rgb().stroke_width(2)))?;
         }
         Ok(html! { g font-family="sans-serif" font-size="14" {
@@ -189,9 +157,7 @@ fn point_marker(style: Style, point: &Point, x: f64, y: f64) -> Markup {
 /// All panels as one file, with a row of charts for each.
 pub(in crate::report) fn render_file(sweep: &Sweep<'_>, figures: &[Figure]) -> Option<String> {
     let row = |panel| {
-        let charts = figures
-            .iter()
-            .map(|figure| chart(sweep.axis, panel, *figure));
+        let charts = figures.iter().map(|figure| chart(sweep.axis, panel, *figure));
         Some(charts.flatten().collect::<Vec<_>>()).filter(|row| !row.is_empty())
     };
     let rows: Vec<_> = sweep.panels.iter().filter_map(row).collect();

@@ -19,35 +19,27 @@ type Describe = fn(&Run) -> String;
 
 /// The conditions that all rows share, and the table.
 pub(super) fn comparison_table(groups: &[RunGroup<'_>]) -> String {
-    let (baseline_runs, mut algorithm_runs): (Vec<_>, Vec<_>) = groups
-        .iter()
-        .map(RunGroup::first)
-        .partition(|run| run.is_baseline());
+    let (baseline_runs, mut algorithm_runs): (Vec<_>, Vec<_>) =
+        groups.iter().map(RunGroup::first).partition(|run| run.is_baseline());
     if algorithm_runs.is_empty() {
         algorithm_runs.clone_from(&baseline_runs);
     }
     let is_shared = |describe: Describe| {
-        algorithm_runs
-            .windows(2)
-            .all(|pair| describe(pair[0]) == describe(pair[1]))
+        algorithm_runs.windows(2).all(|pair| describe(pair[0]) == describe(pair[1]))
     };
-    let (describe_shared, describe_per_row): (Option<Describe>, Option<Describe>) = match (
-        is_shared(describe_concurrency),
-        is_shared(describe_operations),
-    ) {
-        (true, true) => (Some(describe_load), None),
-        (true, false) => (Some(describe_concurrency), Some(describe_operations)),
-        (false, true) => (Some(describe_operations), Some(describe_concurrency)),
-        (false, false) => (None, Some(describe_load)),
-    };
+    let (describe_shared, describe_per_row): (Option<Describe>, Option<Describe>) =
+        match (is_shared(describe_concurrency), is_shared(describe_operations)) {
+            (true, true) => (Some(describe_load), None),
+            (true, false) => (Some(describe_concurrency), Some(describe_operations)),
+            (false, true) => (Some(describe_operations), Some(describe_concurrency)),
+            (false, false) => (None, Some(describe_load)),
+        };
     let mut shared_conditions = String::new();
     if let Some((describe_shared, first_run)) = describe_shared.zip(algorithm_runs.first()) {
         shared_conditions = format!("{}\n", describe_shared(first_run));
         // Baselines run without emulated links, and their clients have no location.
-        let baseline_conditions: SortedSet<_> = baseline_runs
-            .iter()
-            .map(|run| describe_shared(run))
-            .collect();
+        let baseline_conditions: SortedSet<_> =
+            baseline_runs.iter().map(|run| describe_shared(run)).collect();
         for conditions in baseline_conditions
             .iter()
             .filter(|conditions| **conditions != describe_shared(first_run))
@@ -66,24 +58,14 @@ pub(super) fn comparison_table(groups: &[RunGroup<'_>]) -> String {
         let cells = columns.iter().map(|column| match column.name {
             LOAD_COLUMN => describe_per_row.unwrap_or(describe_load)(group.first()),
             RANK_COLUMN if has_mixed_families && group.rank.is_some() => {
-                format!(
-                    "{}: {}",
-                    group.family.title().to_lowercase(),
-                    rank_cell(group)
-                )
+                format!("{}: {}", group.family.title().to_lowercase(), rank_cell(group))
             }
             _ => column.text(group),
         });
         rows.push(cells.collect());
     }
-    let header = columns
-        .iter()
-        .map(|column| column.name.to_owned())
-        .collect();
-    let key_column_count = columns
-        .iter()
-        .take_while(|column| !column.is_measurement)
-        .count();
+    let header = columns.iter().map(|column| column.name.to_owned()).collect();
+    let key_column_count = columns.iter().take_while(|column| !column.is_measurement).count();
     let mut layout = Layout::new(header, key_column_count, rows);
     layout.secondary_columns = &[
         &["messages/op", "syncs/op", "CPU/op"],
@@ -93,10 +75,7 @@ pub(super) fn comparison_table(groups: &[RunGroup<'_>]) -> String {
     let table = layout.render();
     let footnotes = summary::percentile_footnotes(groups).into_iter();
     let footnotes: String = footnotes.map(|note| format!("{note}\n")).collect();
-    format!(
-        "{shared_conditions}{}{table}{footnotes}",
-        region_lines(groups)
-    )
+    format!("{shared_conditions}{}{table}{footnotes}", region_lines(groups))
 }
 
 /// One column. A value that is the same in all rows need not be shown in each.
@@ -120,12 +99,7 @@ const LOAD_COLUMN: &str = "load";
 const RANK_COLUMN: &str = "rank";
 
 const fn measurement_column(name: &'static str, select: fn(&RunGroup<'_>) -> String) -> Column {
-    Column {
-        name,
-        is_measurement: true,
-        select,
-        visibility: Visibility::Always,
-    }
+    Column { name, is_measurement: true, select, visibility: Visibility::Always }
 }
 
 const COLUMNS: [Column; 18] = [
@@ -154,18 +128,10 @@ const COLUMNS: [Column; 18] = [
         visibility: Visibility::Always,
     },
     measurement_column("ops/s", |group| group.throughput_text()),
-    measurement_column("p50", |group| {
-        percentile_cell(group, 0.5, |latency| latency.p50)
-    }),
-    measurement_column("p99", |group| {
-        percentile_cell(group, 0.99, |latency| latency.p99)
-    }),
-    measurement_column("p99.9", |group| {
-        percentile_cell(group, 0.999, |latency| latency.p999)
-    }),
-    measurement_column("max", |group| {
-        micros(group.response_time(|latency| latency.max))
-    }),
+    measurement_column("p50", |group| percentile_cell(group, 0.5, |latency| latency.p50)),
+    measurement_column("p99", |group| percentile_cell(group, 0.99, |latency| latency.p99)),
+    measurement_column("p99.9", |group| percentile_cell(group, 0.999, |latency| latency.p999)),
+    measurement_column("max", |group| micros(group.response_time(|latency| latency.max))),
     Column {
         name: "read p50",
         is_measurement: true,
@@ -194,12 +160,8 @@ const COLUMNS: [Column; 18] = [
         select: incomplete_operations_cell,
         visibility: Visibility::WhenAnyRowHasValue,
     },
-    measurement_column("messages/op", |group| {
-        decimals(group.cost(|cost| cost.messages), 2)
-    }),
-    measurement_column("syncs/op", |group| {
-        decimals(group.cost(|cost| cost.syncs), 3)
-    }),
+    measurement_column("messages/op", |group| decimals(group.cost(|cost| cost.messages), 2)),
+    measurement_column("syncs/op", |group| decimals(group.cost(|cost| cost.syncs), 3)),
     measurement_column("CPU/op", |group| micros(group.cost(|cost| cost.cpu_us))),
     Column {
         name: "outage",
@@ -217,11 +179,7 @@ const COLUMNS: [Column; 18] = [
 
 impl Column {
     fn text(&self, group: &RunGroup<'_>) -> String {
-        if self.is_measurement && !group.is_safe() {
-            "–".into()
-        } else {
-            (self.select)(group)
-        }
+        if self.is_measurement && !group.is_safe() { "–".into() } else { (self.select)(group) }
     }
 
     fn is_visible(&self, groups: &[RunGroup<'_>]) -> bool {
@@ -252,8 +210,6 @@ fn incomplete_operations_cell(group: &RunGroup<'_>) -> String {
         (group.count(|run| run.timeouts), "timed out"),
     ];
     let nonzero_counts = labelled_counts.iter().filter(|(count, _)| !count.is_zero());
-    let phrases: Vec<_> = nonzero_counts
-        .map(|(count, label)| format!("{count} {label}"))
-        .collect();
+    let phrases: Vec<_> = nonzero_counts.map(|(count, label)| format!("{count} {label}")).collect();
     phrases.join(", ")
 }

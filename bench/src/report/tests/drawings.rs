@@ -11,9 +11,7 @@ fn lines<'a>(page: &'a str, drawing_title: &str, hue: &str) -> Vec<Vec<&'a str>>
     let lines = drawing.split("<polyline").skip(1);
     let lines = lines.filter(|line| line.contains(&stroke));
     let points = lines.filter_map(|line| line.split("points=\"").nth(1)?.split('"').next());
-    points
-        .map(|points| points.split_whitespace().collect())
-        .collect()
+    points.map(|points| points.split_whitespace().collect()).collect()
 }
 
 /// The vertical positions of the lines of one hue, in one of the page's drawings.
@@ -64,10 +62,7 @@ fn a_run_of_one_second_is_a_dot_in_the_timeline() {
     };
     assert_eq!((run.timeline.len(), count_dots(&run)), (1, 1));
     let mut longer_run = run.clone();
-    longer_run.timeline.push(model::TimelinePoint {
-        second: 1,
-        ..run.timeline[0]
-    });
+    longer_run.timeline.push(model::TimelinePoint { second: 1, ..run.timeline[0] });
     assert_eq!(count_dots(&longer_run), 0, "a line is enough");
 }
 
@@ -77,11 +72,8 @@ fn loads_with_different_numbers_of_clients_are_one_curve() {
     let mut report = report();
     let run = report.runs[0].clone();
     let loads = [(1, 1_000.0), (8, 6_000.0), (64, 10_000.0)];
-    let loads = loads.map(|(clients, throughput_ops)| Run {
-        clients,
-        throughput_ops,
-        ..run.clone()
-    });
+    let loads =
+        loads.map(|(clients, throughput_ops)| Run { clients, throughput_ops, ..run.clone() });
     report.runs = loads.into();
     // Lines with two points reach up to the 99th percentile.
     let count_curves = |report: &Report| {
@@ -120,22 +112,10 @@ fn drawings_are_standalone_files() {
     report.runs.push(emulated_link_run);
     report.write(&dir).unwrap();
     let paths = report.write_drawings(&dir).unwrap();
-    let names: Vec<_> = paths
-        .iter()
-        .map(|path| path.strip_prefix(&dir).unwrap().to_str().unwrap())
-        .collect();
-    assert_eq!(
-        names,
-        [
-            "report-load.svg",
-            "report-percentiles.svg",
-            "report-timeline.svg"
-        ]
-    );
-    let svg_texts: Vec<_> = paths
-        .iter()
-        .map(|path| fs::read_to_string(path).unwrap())
-        .collect();
+    let names: Vec<_> =
+        paths.iter().map(|path| path.strip_prefix(&dir).unwrap().to_str().unwrap()).collect();
+    assert_eq!(names, ["report-load.svg", "report-percentiles.svg", "report-timeline.svg"]);
+    let svg_texts: Vec<_> = paths.iter().map(|path| fs::read_to_string(path).unwrap()).collect();
     // Drawings left by an earlier report would be mistaken for this report's.
     report.write(&dir).unwrap();
     assert!(!paths.iter().any(|path| path.exists()));
@@ -144,10 +124,7 @@ fn drawings_are_standalone_files() {
         assert!(text.starts_with("<svg xmlns=\"http://www.w3.org/2000/svg\""));
         assert!(!text.contains("var("));
         // The legend differs between the two.
-        assert!(
-            text.contains(">raft, 3 × fsync, 64 clients closed"),
-            "{text}"
-        );
+        assert!(text.contains(">raft, 3 × fsync, 64 clients closed"), "{text}");
         assert!(text.contains("&lt;delay&gt; &amp; more</text>"), "{text}");
     }
 }
@@ -156,24 +133,14 @@ fn drawings_are_standalone_files() {
 fn response_times_have_labels_in_every_range() {
     for (p50, p99, expected_labels) in [
         (200.0, 500.0, "100 µs,200 µs,500 µs,1.00 ms"),
-        (
-            1_960.0,
-            13_020.0,
-            "1.00 ms,2.00 ms,5.00 ms,10.00 ms,20.00 ms",
-        ),
+        (1_960.0, 13_020.0, "1.00 ms,2.00 ms,5.00 ms,10.00 ms,20.00 ms"),
         (1.0, 1.0, "1 µs,2 µs"),
-        (
-            90.0,
-            3e6,
-            "10 µs,100 µs,1.00 ms,10.00 ms,100.00 ms,1.00 s,10.00 s",
-        ),
+        (90.0, 3e6, "10 µs,100 µs,1.00 ms,10.00 ms,100.00 ms,1.00 s,10.00 s"),
     ] {
         let points = vec![(1_000.0, p50, p99)];
         let svg = chart::latency_over_throughput(&[(chart::Style::default(), points)])
             .expect("it has a point");
-        let texts = svg
-            .split("</text>")
-            .filter_map(|text| text.rsplit('>').next());
+        let texts = svg.split("</text>").filter_map(|text| text.rsplit('>').next());
         let time_labels: Vec<_> = texts
             .map(str::trim)
             .filter(|text| text.ends_with('s') && !text.ends_with("/s"))
@@ -188,9 +155,7 @@ fn an_algorithm_has_one_hue_and_each_load_a_distinct_line() {
     let run = report.runs[0].clone();
     let names = ["paxos", "multipaxos", "raft", "twophase", "threephase"];
     let shares = [None, Some(100), Some(90), Some(70), Some(50)];
-    let loads = names
-        .iter()
-        .flat_map(|name| shares.map(|share| (*name, share)));
+    let loads = names.iter().flat_map(|name| shares.map(|share| (*name, share)));
     let baselines = ["echo", "unreplicated", "unreplicated-sync"].map(|name| (name, None));
     report.runs = loads
         .chain(baselines)
@@ -218,11 +183,7 @@ fn an_algorithm_has_one_hue_and_each_load_a_distinct_line() {
         for (other_style, other_name) in &entries[..index] {
             assert_ne!(style, other_style, "{name}, {other_name}");
             let hue = |style: &str| Some(style.split("rgb(").nth(1)?.split(')').next()?.to_owned());
-            assert_eq!(
-                name == other_name,
-                hue(style) == hue(other_style),
-                "{entries:?}"
-            );
+            assert_eq!(name == other_name, hue(style) == hue(other_style), "{entries:?}");
         }
     }
 }

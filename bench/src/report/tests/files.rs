@@ -16,22 +16,12 @@ fn a_directory_is_written_and_read_back() {
         Report::rebuild(path).unwrap();
         fs::remove_file(Report::page(path)).unwrap();
     }
-    let other_schema_json = report
-        .to_json()
-        .replacen("\"schema\": 1", "\"schema\": 2", 1);
+    let other_schema_json = report.to_json().replacen("\"schema\": 1", "\"schema\": 2", 1);
     fs::write(dir.join("report.json"), other_schema_json).unwrap();
     let error = Report::read(&dir).unwrap_err().to_string();
-    assert!(
-        error.ends_with("has schema 2, this program reads 1"),
-        "{error}"
-    );
+    assert!(error.ends_with("has schema 2, this program reads 1"), "{error}");
     fs::remove_dir_all(&dir).unwrap();
-    assert!(
-        Report::read(&dir)
-            .unwrap_err()
-            .to_string()
-            .starts_with("cannot read")
-    );
+    assert!(Report::read(&dir).unwrap_err().to_string().starts_with("cannot read"));
 }
 
 #[test]
@@ -62,10 +52,7 @@ fn all_runs_are_exported_as_csv() {
         ("latency_us.p99", "20015"),
         ("reads_us.p99", ""),
         ("per_operation.messages", "4.25"),
-        (
-            "faults",
-            "kill leader (node 1) at 3.00 s; kill majority at 5.00 s",
-        ),
+        ("faults", "kill leader (node 1) at 3.00 s; kill majority at 5.00 s"),
     ] {
         assert_eq!(cell(0, name), value, "{name}");
     }
@@ -101,21 +88,13 @@ fn a_parse_error_names_the_line() {
     let temp_dir = tempfile::tempdir().expect("a temporary directory");
     let file = temp_dir.path().join("edited.json");
     let report_json = report().to_json();
-    let line_number_of = |text: &str| {
-        report_json
-            .lines()
-            .position(|line| line.contains(text))
-            .unwrap()
-            + 1
-    };
+    let line_number_of =
+        |text: &str| report_json.lines().position(|line| line.contains(text)).unwrap() + 1;
     let nodes_field = "\"nodes\": 3,";
     for (edited_text, expected) in [
         (
             format!("{nodes_field}\n{nodes_field}"),
-            format!(
-                "duplicate field `nodes` at line {}",
-                line_number_of(nodes_field) + 1
-            ),
+            format!("duplicate field `nodes` at line {}", line_number_of(nodes_field) + 1),
         ),
         (
             "\"nodes\": \"3\",".to_owned(),
@@ -147,10 +126,7 @@ fn a_directory_has_only_the_runs_of_its_last_report() {
     let files = files.map(|file| file.unwrap().file_name().into_string().unwrap());
     let files: SortedSet<String> = files.collect();
     let report_files = ["000-raft-0.json", "000-raft-0.timeline.csv"];
-    let expected = user_files
-        .into_iter()
-        .chain(report_files)
-        .map(str::to_owned);
+    let expected = user_files.into_iter().chain(report_files).map(str::to_owned);
     assert_eq!(files, expected.collect());
 }
 

@@ -41,10 +41,8 @@ impl DeposedCluster {
         let world = laboratory.world::<OverRaft>().expect("it starts");
         let old_coordinator = world.protocol(NodeId(1)).and_then(OverRaft::leader);
         let old_coordinator = old_coordinator.expect("a node leads");
-        let mut majority_nodes: Vec<_> = (1..=5)
-            .map(NodeId)
-            .filter(|node| *node != old_coordinator)
-            .collect();
+        let mut majority_nodes: Vec<_> =
+            (1..=5).map(NodeId).filter(|node| *node != old_coordinator).collect();
         let participant = majority_nodes.remove(0);
         let mut cluster = Self {
             world,
@@ -64,29 +62,18 @@ impl DeposedCluster {
     }
 
     pub(super) fn begin(&mut self, token: u64) {
-        self.begin_at(
-            self.old_coordinator,
-            &[self.old_coordinator, self.participant],
-            token,
-        );
+        self.begin_at(self.old_coordinator, &[self.old_coordinator, self.participant], token);
     }
 
     pub(super) fn begin_at(&mut self, host: NodeId, participants: &[NodeId], token: u64) {
-        let work = participants
-            .iter()
-            .map(|node| (*node, Bytes::from_static(b"work")));
-        let request = Request::Begin {
-            token: Token(token),
-            work: work.collect(),
-        };
+        let work = participants.iter().map(|node| (*node, Bytes::from_static(b"work")));
+        let request = Request::Begin { token: Token(token), work: work.collect() };
         self.input(host, Input::Request(request));
     }
 
     pub(super) fn input(&mut self, node: NodeId, input: Input<OverRaft>) {
         let node_index = usize::from(node.0) - 1;
-        self.world
-            .input(node_index, input)
-            .expect("every promise holds");
+        self.world.input(node_index, input).expect("every promise holds");
         self.deliver_events();
     }
 
@@ -106,10 +93,7 @@ impl DeposedCluster {
                     self.responded_at = self.world.now();
                     continue;
                 }
-                Event::Rejected {
-                    token: COORDINATOR_MOVED,
-                    ..
-                } => {
+                Event::Rejected { token: COORDINATOR_MOVED, .. } => {
                     self.stepped_down_nodes.push(node);
                     continue;
                 }
@@ -117,18 +101,12 @@ impl DeposedCluster {
                     self.notified_at = self.world.now();
                     let outcome = atomic_commit::Outcome::Commit;
                     self.outcomes.push((node, transaction, outcome));
-                    Request::Done {
-                        transaction,
-                        kept: outcome_storage,
-                    }
+                    Request::Done { transaction, kept: outcome_storage }
                 }
                 Event::Abort { transaction } => {
                     let outcome = atomic_commit::Outcome::Abort;
                     self.outcomes.push((node, transaction, outcome));
-                    Request::Done {
-                        transaction,
-                        kept: outcome_storage,
-                    }
+                    Request::Done { transaction, kept: outcome_storage }
                 }
                 _ => continue,
             };
@@ -148,10 +126,7 @@ impl DeposedCluster {
     pub(super) fn set_partitioned(&mut self, is_partitioned: bool) {
         for isolated_node in [self.old_coordinator, self.participant] {
             for majority_node in self.majority_nodes.clone() {
-                for (from, to) in [
-                    (isolated_node, majority_node),
-                    (majority_node, isolated_node),
-                ] {
+                for (from, to) in [(isolated_node, majority_node), (majority_node, isolated_node)] {
                     match is_partitioned {
                         true => self.world.cut(from, to),
                         false => self.world.mend(from, to),
@@ -170,18 +145,9 @@ impl DeposedCluster {
     pub(super) fn depose(&mut self) {
         self.set_partitioned(true);
         self.run_for_ms(5_000);
-        let new_boot = self
-            .majority_nodes
-            .iter()
-            .find_map(|node| self.hosted_boot(*node));
-        assert!(
-            new_boot > self.hosted_boot(self.old_coordinator),
-            "the others have a newer run"
-        );
-        assert!(
-            self.hosted_boot(self.old_coordinator).is_some(),
-            "the old one does not know"
-        );
+        let new_boot = self.majority_nodes.iter().find_map(|node| self.hosted_boot(*node));
+        assert!(new_boot > self.hosted_boot(self.old_coordinator), "the others have a newer run");
+        assert!(self.hosted_boot(self.old_coordinator).is_some(), "the old one does not know");
     }
 
     /// Sends the deposed coordinator an inquiry about a transaction of which it has no record.

@@ -29,11 +29,7 @@ fn snapshot_messages_round_trip() {
     });
     let (offset, part) = (4, "part".into());
     for message in [
-        WireMessage::Snapshot {
-            manifest,
-            at: offset,
-            part,
-        },
+        WireMessage::Snapshot { manifest, at: offset, part },
         WireMessage::SnapshotWanted { id, at: offset },
     ] {
         let mut bytes = Vec::new();
@@ -102,15 +98,8 @@ fn a_newer_snapshot_may_come_while_the_disk_writes_an_older_one() {
     Lsn::ZERO.put(&mut state);
     Vec::<(Lsn, Bytes)>::new().put(&mut state);
     let part = Bytes::from(state);
-    let voters = members.iter().map(|node| Member {
-        node,
-        disk: DiskId(0),
-        context: Bytes::new(),
-    });
-    let members = Membership {
-        voters: voters.collect(),
-        ..Membership::default()
-    };
+    let voters = members.iter().map(|node| Member { node, disk: DiskId(0), context: Bytes::new() });
+    let members = Membership { voters: voters.collect(), ..Membership::default() };
     let snapshot_lsns: Vec<Lsn> = [(2, 5), (3, 9)]
         .into_iter()
         .map(|(leader, index)| {
@@ -124,10 +113,8 @@ fn a_newer_snapshot_may_come_while_the_disk_writes_an_older_one() {
                 coming: Vec::new(),
                 size: part.len() as u64,
             });
-            let install_message = raft::Message::InstallSnapshot {
-                term,
-                manifest: manifest.clone(),
-            };
+            let install_message =
+                raft::Message::InstallSnapshot { term, manifest: manifest.clone() };
             machine.receive(leader, Message::Group(install_message));
             // An undecodable copy is dropped, and does not displace the valid snapshot.
             let invalid_snapshot = Message::Snapshot {
@@ -136,14 +123,7 @@ fn a_newer_snapshot_may_come_while_the_disk_writes_an_older_one() {
                 part: Bytes::from(vec![0xff_u8; part.len()]),
             };
             machine.receive(leader, invalid_snapshot);
-            machine.receive(
-                leader,
-                Message::Snapshot {
-                    manifest,
-                    at: offset,
-                    part,
-                },
-            )
+            machine.receive(leader, Message::Snapshot { manifest, at: offset, part })
         })
         .collect();
     for (restored_count, lsn) in (1..).zip(snapshot_lsns) {
@@ -187,14 +167,9 @@ fn a_lagging_machine_catches_up_by_snapshot() {
         let protocol = cluster.world.protocol(node).expect("it runs");
         protocol.status()
     };
-    let (lagging_status, host_status) = (
-        status(&cluster, cluster.old_coordinator),
-        status(&cluster, host),
-    );
-    assert!(
-        host_status.compacted.0 > 100 && host_status.records < 64,
-        "{host_status:?}"
-    );
+    let (lagging_status, host_status) =
+        (status(&cluster, cluster.old_coordinator), status(&cluster, host));
+    assert!(host_status.compacted.0 > 100 && host_status.records < 64, "{host_status:?}");
     assert!(lagging_status.compacted < host_status.compacted && lagging_status.restored == 0);
     cluster.set_partitioned(false);
     cluster.run_for_ms(20_000);
@@ -206,10 +181,7 @@ fn a_lagging_machine_catches_up_by_snapshot() {
 
     let node_index = usize::from(cluster.old_coordinator.0) - 1;
     cluster.world.crash(node_index, None);
-    cluster
-        .world
-        .start(node_index)
-        .expect("every promise holds");
+    cluster.world.start(node_index).expect("every promise holds");
     cluster.run_for_ms(5_000);
     let status_after_restart = status(&cluster, cluster.old_coordinator);
     assert!(
@@ -265,11 +237,7 @@ fn no_snapshot_is_taken_to_reclaim_space_while_one_is_sent() {
         request_reclaim(&mut cluster, reclaim_lsn);
     }
     let parts_sent = cluster.world.sent_of("Snapshot") - parts_before;
-    assert_eq!(
-        compacted_index(&cluster),
-        first_snapshot_index,
-        "after {parts_sent} parts"
-    );
+    assert_eq!(compacted_index(&cluster), first_snapshot_index, "after {parts_sent} parts");
     // The cluster still makes progress.
     cluster.run_for_ms(5);
     assert!(cluster.world.sent_of("Snapshot") - parts_before > parts_sent);
@@ -288,10 +256,7 @@ fn a_lagging_machine_catches_up_while_clients_write() {
     let (mut cluster, host) = cluster_with_partitioned_host(options);
     let majority_nodes = cluster.majority_nodes.clone();
     let restored_count = |cluster: &DeposedCluster| {
-        let protocol = cluster
-            .world
-            .protocol(cluster.old_coordinator)
-            .expect("it runs");
+        let protocol = cluster.world.protocol(cluster.old_coordinator).expect("it runs");
         protocol.status().restored
     };
     for token in 1..=2_000 {

@@ -17,9 +17,7 @@ struct Error(#[from] ChecksumError);
 
 impl ser::Error for Error {
     fn custom<T: Display>(reason: T) -> Self {
-        Self(ChecksumError::new(format_args!(
-            "the state cannot be serialized: {reason}"
-        )))
+        Self(ChecksumError::new(format_args!("the state cannot be serialized: {reason}")))
     }
 }
 
@@ -56,10 +54,7 @@ impl<'a> Hasher<'a> {
     }
 
     fn hash_with_label<T: Serialize + ?Sized>(self, label: &str, value: &T) -> HashResult {
-        Ok(hash_pair(
-            hash_bytes(label.as_bytes()),
-            value.serialize(self)?,
-        ))
+        Ok(hash_pair(hash_bytes(label.as_bytes()), value.serialize(self)?))
     }
 }
 

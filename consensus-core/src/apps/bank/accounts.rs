@@ -118,10 +118,8 @@ impl Bank {
             account: *account,
             delta: *delta,
         });
-        let prepared = self
-            .prepared
-            .iter()
-            .map(|(transaction, work)| (*transaction, work.updates.clone()));
+        let prepared =
+            self.prepared.iter().map(|(transaction, work)| (*transaction, work.updates.clone()));
         (balance_deltas.collect(), prepared.collect())
     }
 
@@ -133,9 +131,7 @@ impl Bank {
 
     fn decide_vote(&mut self, transaction: Transaction) -> Vote {
         let Some(work) = self.prepared.get(&transaction) else {
-            return Vote::No {
-                reason: Bytes::from_static(refusal::MALFORMED),
-            };
+            return Vote::No { reason: Bytes::from_static(refusal::MALFORMED) };
         };
         if work.updates.iter().all(|update| update.delta == 0) {
             return Vote::ReadOnly;
@@ -143,32 +139,21 @@ impl Bank {
         self.sorted_updates.clone_from(&work.updates);
         self.sorted_updates.sort_by_key(|update| update.account);
         let mut is_overdrawn = false;
-        for updates in self
-            .sorted_updates
-            .chunk_by(|previous, next| previous.account == next.account)
+        for updates in
+            self.sorted_updates.chunk_by(|previous, next| previous.account == next.account)
         {
-            let old_delta = self
-                .balance_deltas
-                .get(&updates[0].account)
-                .copied()
-                .unwrap_or(0);
+            let old_delta = self.balance_deltas.get(&updates[0].account).copied().unwrap_or(0);
             let mut deltas = updates.iter().map(|update| update.delta);
             let Some(new_delta) = deltas.try_fold(old_delta, i64::checked_add) else {
                 // Saturating here would create or lose money.
-                return Vote::No {
-                    reason: Bytes::from_static(refusal::OVERFLOW),
-                };
+                return Vote::No { reason: Bytes::from_static(refusal::OVERFLOW) };
             };
             is_overdrawn |= self.initial_balance.saturating_add(new_delta) < 0;
         }
         if is_overdrawn {
-            return Vote::No {
-                reason: Bytes::from_static(refusal::FUNDS),
-            };
+            return Vote::No { reason: Bytes::from_static(refusal::FUNDS) };
         }
-        Vote::Yes {
-            redo: work.encode(),
-        }
+        Vote::Yes { redo: work.encode() }
     }
 
     /// Turns the lock table's verdicts into votes. Any vote but yes releases its locks, which may
@@ -179,18 +164,12 @@ impl Bank {
             verdict_index += 1;
             let (transaction, vote) = match verdict {
                 Verdict::Granted(transaction) => (transaction, self.decide_vote(transaction)),
-                Verdict::Refused(transaction) => (
-                    transaction,
-                    Vote::No {
-                        reason: Bytes::from_static(refusal::LOCKED),
-                    },
-                ),
-                Verdict::Wounded(transaction) => (
-                    transaction,
-                    Vote::No {
-                        reason: Bytes::from_static(refusal::WOUNDED),
-                    },
-                ),
+                Verdict::Refused(transaction) => {
+                    (transaction, Vote::No { reason: Bytes::from_static(refusal::LOCKED) })
+                }
+                Verdict::Wounded(transaction) => {
+                    (transaction, Vote::No { reason: Bytes::from_static(refusal::WOUNDED) })
+                }
             };
             if !matches!(vote, Vote::Yes { .. }) {
                 self.prepared.remove(&transaction);
@@ -219,8 +198,7 @@ impl Resource for Bank {
         };
         let (age, needed_accounts) = (work.age, accounts(&work));
         self.prepared.insert(transaction, work);
-        self.locks
-            .acquire(transaction, age, needed_accounts, &mut self.verdicts);
+        self.locks.acquire(transaction, age, needed_accounts, &mut self.verdicts);
         self.process_lock_verdicts(votes);
     }
 
@@ -277,12 +255,7 @@ impl Resource for Bank {
         (self.balance_deltas.len() as u64).put(&mut out);
         for (&account, &delta) in self.balance_deltas.iter() {
             let node = self.node;
-            Update {
-                node,
-                account,
-                delta,
-            }
-            .put(&mut out);
+            Update { node, account, delta }.put(&mut out);
         }
         self.checkpoint_bytes = out.len();
         Some(out.into())
@@ -295,10 +268,8 @@ impl Resource for Bank {
             .and_then(|updates| input.finish("the balances").map(|()| updates));
         match decode_result {
             Ok(balance_deltas) => {
-                self.balance_deltas = balance_deltas
-                    .into_iter()
-                    .map(|u| (u.account, u.delta))
-                    .collect();
+                self.balance_deltas =
+                    balance_deltas.into_iter().map(|u| (u.account, u.delta)).collect();
             }
             Err(error) => self.restore_failure = Some(undecodable_checkpoint("the bank", &error)),
         }
@@ -316,24 +287,13 @@ mod tests {
     use alloc::vec;
 
     fn transaction_id(sequence: u64) -> Transaction {
-        Transaction {
-            coordinator: NodeId(1),
-            boot: Boot(1),
-            sequence,
-        }
+        Transaction { coordinator: NodeId(1), boot: Boot(1), sequence }
     }
 
     fn work(account: u64, delta: i64) -> Bytes {
         let node = NodeId(2);
-        let work = Work {
-            age: 1,
-            updates: vec![Update {
-                node,
-                account,
-                delta,
-            }],
-            note: Bytes::new(),
-        };
+        let work =
+            Work { age: 1, updates: vec![Update { node, account, delta }], note: Bytes::new() };
         work.encode()
     }
 
@@ -419,9 +379,6 @@ mod tests {
         let vote = prepare(&mut bank, transaction_id(1), work(5, -11));
         assert!(matches!(vote, Vote::No { reason } if reason == refusal::FUNDS));
         assert_eq!(bank.locks_held(), 0);
-        assert!(matches!(
-            prepare(&mut bank, transaction_id(2), work(5, -10)),
-            Vote::Yes { .. }
-        ));
+        assert!(matches!(prepare(&mut bank, transaction_id(2), work(5, -10)), Vote::Yes { .. }));
     }
 }

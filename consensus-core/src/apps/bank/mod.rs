@@ -31,11 +31,7 @@ impl Field for Update {
         let node = NodeId::take(input)?;
         let account = u64::take(input)?;
         let zigzag = u64::take(input)?;
-        Ok(Self {
-            node,
-            account,
-            delta: (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64),
-        })
+        Ok(Self { node, account, delta: (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64) })
     }
 }
 

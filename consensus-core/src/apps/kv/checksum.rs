@@ -27,11 +27,7 @@ pub(super) fn of_snapshot(chunks: impl Iterator<Item = Bytes> + Send + 'static) 
 }
 
 fn decode_entry(input: &mut Decoder) -> Result<(Bytes, Version, Bytes), DecodeError> {
-    Ok((
-        Field::take(input)?,
-        Field::take(input)?,
-        Field::take(input)?,
-    ))
+    Ok((Field::take(input)?, Field::take(input)?, Field::take(input)?))
 }
 
 #[cfg(test)]

@@ -112,15 +112,8 @@ mod tests {
             entry.bytes().len() - 3
         };
         assert_eq!(capacity_after_set(1 << 20), 1 << 20);
-        assert_eq!(
-            capacity_after_set(600 << 10),
-            1 << 20,
-            "the buffer is reused"
-        );
-        assert_eq!(
-            [5_000, 7, 100, 200].map(capacity_after_set),
-            [5_000, 7, 100, 200]
-        );
+        assert_eq!(capacity_after_set(600 << 10), 1 << 20, "the buffer is reused");
+        assert_eq!([5_000, 7, 100, 200].map(capacity_after_set), [5_000, 7, 100, 200]);
     }
 
     #[test]
@@ -130,9 +123,6 @@ mod tests {
         let copy = entry.clone();
         assert_eq!(copy.value().as_ptr(), entry.value().as_ptr());
         entry.set(&[2; 1024]);
-        assert_eq!(
-            (copy.value(), entry.value()),
-            (&[1; 1024][..], &[2; 1024][..])
-        );
+        assert_eq!((copy.value(), entry.value()), (&[1; 1024][..], &[2; 1024][..]));
     }
 }

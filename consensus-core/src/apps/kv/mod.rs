@@ -143,10 +143,7 @@ mod tests {
     #[test]
     fn the_fast_paths_agree_with_the_codec() {
         let (key, value) = (Bytes::from_static(b"k"), Bytes::from(alloc::vec![7; 300]));
-        let put_body = encode(&Operation::Put {
-            key: key.clone(),
-            value: value.clone(),
-        });
+        let put_body = encode(&Operation::Put { key: key.clone(), value: value.clone() });
         assert_eq!(as_put(&put_body), Some((&key[..], &value[..])));
         assert_eq!(put(&key, &value), put_body);
         for prefix_len in 0..put_body.len() {

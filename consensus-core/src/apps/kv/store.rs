@@ -121,9 +121,7 @@ pub struct KeyValue {
 
 impl Default for KeyValue {
     fn default() -> Self {
-        Self {
-            partitions: RefCell::new(vec![PartitionSlot::Owned(Partition::default())]),
-        }
+        Self { partitions: RefCell::new(vec![PartitionSlot::Owned(Partition::default())]) }
     }
 }
 
@@ -143,9 +141,7 @@ impl Eq for KeyValue {}
 impl fmt::Debug for KeyValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let partitions = self.partitions.borrow();
-        f.debug_list()
-            .entries(partitions.iter().map(PartitionSlot::partition))
-            .finish()
+        f.debug_list().entries(partitions.iter().map(PartitionSlot::partition)).finish()
     }
 }
 
@@ -181,9 +177,7 @@ impl KeyValue {
     fn with_entry<T>(&self, key: &[u8], f: impl FnOnce(Option<&Entry>) -> T) -> T {
         let hash = hash(key);
         let partitions = self.partitions.borrow();
-        f(partitions[partition_index(hash, partitions.len())]
-            .partition()
-            .find(hash, key))
+        f(partitions[partition_index(hash, partitions.len())].partition().find(hash, key))
     }
 
     #[inline]
@@ -205,22 +199,14 @@ impl KeyValue {
     fn write(&mut self, index: Index, key: &[u8], value: &[u8]) -> Outcome {
         let entry = self.entry(key);
         entry.set(value);
-        Outcome::Written {
-            position: index.0,
-            version: entry.version,
-        }
+        Outcome::Written { position: index.0, version: entry.version }
     }
 
     fn get(&self, index: Index, key: &Bytes) -> Outcome {
         self.with_entry(key, |stored_entry| {
-            let (version, value) = stored_entry.map_or((Version::ZERO, &[][..]), |entry| {
-                (entry.version, entry.value())
-            });
-            Outcome::Value {
-                position: index.0,
-                version,
-                value: Bytes::copy_from_slice(value),
-            }
+            let (version, value) = stored_entry
+                .map_or((Version::ZERO, &[][..]), |entry| (entry.version, entry.value()));
+            Outcome::Value { position: index.0, version, value: Bytes::copy_from_slice(value) }
         })
     }
 }
@@ -233,21 +219,14 @@ impl KeyValue {
         }
         match decode(Bytes::copy_from_slice(command)) {
             Ok(Operation::Put { key, value }) => Some(self.write(index, &key, &value)),
-            Ok(Operation::CompareAndSet {
-                key,
-                expected,
-                value,
-            }) => {
+            Ok(Operation::CompareAndSet { key, expected, value }) => {
                 let current_version = self.with_entry(&key, |stored_entry| {
                     stored_entry.map_or(Version::ZERO, |entry| entry.version)
                 });
                 Some(if current_version == expected {
                     self.write(index, &key, &value)
                 } else {
-                    Outcome::Mismatch {
-                        position: index.0,
-                        version: current_version,
-                    }
+                    Outcome::Mismatch { position: index.0, version: current_version }
                 })
             }
             Ok(Operation::Get { key }) => Some(self.get(index, &key)),
@@ -263,8 +242,7 @@ impl StateMachine for KeyValue {
 
     /// A command that cannot be decoded gets an empty result.
     fn apply(&mut self, index: Index, command: &[u8]) -> Bytes {
-        self.execute(index, command)
-            .map_or_else(Bytes::new, |outcome| encode(&outcome))
+        self.execute(index, command).map_or_else(Bytes::new, |outcome| encode(&outcome))
     }
 
     fn apply_into(&mut self, index: Index, command: &[u8], result: &mut Vec<u8>) {
@@ -406,18 +384,10 @@ mod tests {
     fn a_small_store_has_one_partition_and_keeps_its_keys_when_split() {
         let mut machine = KeyValue::default();
         for key_count in 1..=SINGLE_PARTITION_KEYS_MAX as u64 + 2 {
-            put(
-                &mut machine,
-                2 * key_count,
-                key_count,
-                &[7; LARGE_VALUE_BYTES],
-            );
+            put(&mut machine, 2 * key_count, key_count, &[7; LARGE_VALUE_BYTES]);
             put(&mut machine, 2 * key_count + 1, 1, b"known");
-            let expected_partitions = if key_count <= SINGLE_PARTITION_KEYS_MAX as u64 {
-                1
-            } else {
-                PARTITION_COUNT
-            };
+            let expected_partitions =
+                if key_count <= SINGLE_PARTITION_KEYS_MAX as u64 { 1 } else { PARTITION_COUNT };
             assert_eq!(machine.partitions.borrow().len(), expected_partitions);
             if key_count + 2 > SINGLE_PARTITION_KEYS_MAX as u64 {
                 assert!(machine.snapshot().all(|chunk| chunk.len() < 100 << 10));
@@ -464,16 +434,13 @@ mod tests {
         restored.restore(snapshot).expect("it is whole");
         assert_eq!(restored, state_at_snapshot);
         let key = 1u64.to_le_bytes();
-        for value in [
-            &large_value[..],
-            &[9; LARGE_VALUE_BYTES],
-            b"short",
-            &large_value,
-        ] {
+        for value in [&large_value[..], &[9; LARGE_VALUE_BYTES], b"short", &large_value] {
             put(&mut machine, 3, 1, value);
-            assert!(machine.with_entry(&key, |entry| {
-                entry.is_some_and(|entry| entry.value() == value)
-            }));
+            assert!(
+                machine.with_entry(&key, |entry| {
+                    entry.is_some_and(|entry| entry.value() == value)
+                })
+            );
         }
     }
 
@@ -487,10 +454,7 @@ mod tests {
                 keys_per_partition[partition_index(hash(key.as_bytes()), PARTITION_COUNT)] += 1;
             }
             let largest_size = keys_per_partition.iter().max().copied().unwrap_or(0);
-            assert!(
-                largest_size < 3 * 100_000 / PARTITION_COUNT,
-                "{key_prefix}: {largest_size}"
-            );
+            assert!(largest_size < 3 * 100_000 / PARTITION_COUNT, "{key_prefix}: {largest_size}");
         }
     }
 }

@@ -59,10 +59,7 @@ fn build_history(
     let mut history = Vec::new();
     for (i, step) in steps.iter().enumerate() {
         let effective_at = 50 + 10 * i as u64;
-        let span_ms = (
-            effective_at - step.ms_before_effect,
-            effective_at + step.ms_after_effect,
-        );
+        let span_ms = (effective_at - step.ms_before_effect, effective_at + step.ms_after_effect);
         let new_value = format!("v{i}");
         let takes_effect = step.outcome_draw != 1;
         let mut entry = match step.kind {
@@ -118,10 +115,7 @@ fn corrupt(history: &mut [Entry], steps: &[Step]) {
             }
             _ => {}
         }
-        if entry
-            .returned
-            .is_some_and(|returned| returned < entry.invoked)
-        {
+        if entry.returned.is_some_and(|returned| returned < entry.invoked) {
             entry.returned = Some(entry.invoked);
         }
     }
@@ -141,14 +135,8 @@ fn verdicts(history: &[Entry], fast_method: Method) -> Option<(Result<(), String
     let ops_by_key = group_by_key(history).ok()?;
     let (_, ops) = ops_by_key.first()?;
     Some(match fast_method {
-        Method::Zones => (
-            zones::check(ops),
-            search::check(ops, search::Spec::Values).is_ok(),
-        ),
-        _ => (
-            witness::check(ops),
-            search::check(ops, search::Spec::Versions).is_ok(),
-        ),
+        Method::Zones => (zones::check(ops), search::check(ops, search::Spec::Values).is_ok()),
+        _ => (witness::check(ops), search::check(ops, search::Spec::Versions).is_ok()),
     })
 }
 
@@ -188,10 +176,7 @@ fn mutated_histories_include_valid_and_invalid_ones() {
     let mut runner = proptest::test_runner::TestRunner::new(config());
     let mut verdict_counts = vec![[0; 2]; 2];
     for _ in 0..2_000 {
-        let random_steps = steps()
-            .new_tree(&mut runner)
-            .expect("nothing is filtered")
-            .current();
+        let random_steps = steps().new_tree(&mut runner).expect("nothing is filtered").current();
         for (i, fast_method) in [Method::Zones, Method::Witness].into_iter().enumerate() {
             let mut history = build_history(&random_steps, i == 1, false);
             corrupt(&mut history, &random_steps);
@@ -200,10 +185,7 @@ fn mutated_histories_include_valid_and_invalid_ones() {
             }
         }
     }
-    assert!(
-        verdict_counts.iter().flatten().all(|count| *count > 200),
-        "{verdict_counts:?}"
-    );
+    assert!(verdict_counts.iter().flatten().all(|count| *count > 200), "{verdict_counts:?}");
 }
 
 /// A correct history of `operation_count` operations by `client_count` clients on `key_count` keys.
@@ -226,11 +208,7 @@ fn large_history(
             let (position, key_bytes) = (i as u64 + 1, Bytes::from(key.to_string()));
             let (operation, outcome) = if rng.random_bool(0.5) {
                 let (version, value) = (Version(*version), value.clone());
-                let outcome = kv::Outcome::Value {
-                    position,
-                    version,
-                    value,
-                };
+                let outcome = kv::Outcome::Value { position, version, value };
                 (kv::Operation::Get { key: key_bytes }, outcome)
             } else {
                 let expected = Version(*version);
@@ -239,11 +217,7 @@ fn large_history(
                 let (key, value) = (key_bytes, value.clone());
                 let version = Version(*version);
                 let operation = if has_conditional_writes {
-                    kv::Operation::CompareAndSet {
-                        key,
-                        expected,
-                        value,
-                    }
+                    kv::Operation::CompareAndSet { key, expected, value }
                 } else {
                     kv::Operation::Put { key, value }
                 };
@@ -263,11 +237,7 @@ fn large_history(
 }
 
 /// A hundred thousand in a debug build, a million in a release build.
-const OPERATION_COUNT: usize = if cfg!(debug_assertions) {
-    100_000
-} else {
-    1_000_000
-};
+const OPERATION_COUNT: usize = if cfg!(debug_assertions) { 100_000 } else { 1_000_000 };
 
 #[test]
 fn many_operations_of_512_clients_are_checked_by_zones() {
@@ -284,10 +254,7 @@ fn check_large_history(has_conditional_writes: bool) {
         let mut history = large_history(OPERATION_COUNT, 512, key_count, has_conditional_writes);
         let report = assert_linearizable(&history);
         assert_eq!(report.operations, OPERATION_COUNT);
-        assert_eq!(
-            report.witness as u64,
-            if has_conditional_writes { key_count } else { 0 }
-        );
+        assert_eq!(report.witness as u64, if has_conditional_writes { key_count } else { 0 });
         // Make a single read stale.
         let last_read_index = history
             .iter()

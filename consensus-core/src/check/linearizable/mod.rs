@@ -103,10 +103,7 @@ pub fn check(entries: &[Entry]) -> Result<Report, Nonlinearizable> {
                 search::check(&ops, search::Spec::Versions)
             }
         };
-        verdict.map_err(|detail| Nonlinearizable {
-            key: key.clone(),
-            detail,
-        })?;
+        verdict.map_err(|detail| Nonlinearizable { key: key.clone(), detail })?;
     }
     Ok(report)
 }
@@ -124,10 +121,7 @@ pub fn check_versions(entries: &[Entry]) -> Result<(), Nonlinearizable> {
     for (key, ops) in group_by_key(entries)? {
         // The other methods already check versions.
         if select_method(&ops) == Method::Zones {
-            witness::check(&ops).map_err(|detail| Nonlinearizable {
-                key: key.clone(),
-                detail,
-            })?;
+            witness::check(&ops).map_err(|detail| Nonlinearizable { key: key.clone(), detail })?;
         }
     }
     Ok(())
@@ -149,17 +143,9 @@ struct Op<'a> {
 #[derive(Clone, Copy)]
 enum Effect<'a> {
     /// A `Get`, or a failed `CompareAndSet`, which returns a version but no value.
-    Read {
-        version: u64,
-        value: Option<&'a Bytes>,
-        position: u64,
-    },
+    Read { version: u64, value: Option<&'a Bytes>, position: u64 },
     /// A `Put` or a successful `CompareAndSet`, or either one with an unknown outcome.
-    Write {
-        value: &'a Bytes,
-        expected: Option<u64>,
-        result: Option<WriteResult>,
-    },
+    Write { value: &'a Bytes, expected: Option<u64>, result: Option<WriteResult> },
 }
 
 /// The version and position in a write's response.
@@ -187,11 +173,7 @@ impl fmt::Display for Op<'_> {
                     write!(f, " \"{}\"", abbreviate(value))?;
                 }
             }
-            Effect::Write {
-                value,
-                expected,
-                result,
-            } => {
+            Effect::Write { value, expected, result } => {
                 write!(f, "writes \"{}\"", abbreviate(value))?;
                 if let Some(expected) = expected {
                     write!(f, " over v{expected}")?;
@@ -229,10 +211,7 @@ fn group_by_key(entries: &[Entry]) -> Result<Vec<(&Bytes, Vec<Op<'_>>)>, Nonline
             ops_by_key.push((key, Vec::new()));
             ops_by_key.len() - 1
         });
-        let op = to_op(entry).map_err(|detail| Nonlinearizable {
-            key: key.clone(),
-            detail,
-        })?;
+        let op = to_op(entry).map_err(|detail| Nonlinearizable { key: key.clone(), detail })?;
         ops_by_key[key_index].1.push(op);
     }
     Ok(ops_by_key)
@@ -243,11 +222,7 @@ fn to_op(entry: &Entry) -> Result<Op<'_>, String> {
     let returned = entry.deadline();
     let outcome = entry.outcome.as_ref().filter(|_| returned < NO_DEADLINE);
     let effect = match (&entry.operation, outcome) {
-        (Operation::Get { .. }, None) => Effect::Read {
-            version: 0,
-            value: None,
-            position: 0,
-        },
+        (Operation::Get { .. }, None) => Effect::Read { version: 0, value: None, position: 0 },
         (Operation::Get { .. }, Some(Outcome::Value { version, value, .. }))
             if version.0 == 0 && !value.is_empty() =>
         {
@@ -257,18 +232,9 @@ fn to_op(entry: &Entry) -> Result<Op<'_>, String> {
                 abbreviate(value)
             ));
         }
-        (
-            Operation::Get { .. },
-            Some(Outcome::Value {
-                position,
-                version,
-                value,
-            }),
-        ) => Effect::Read {
-            version: version.0,
-            value: Some(value),
-            position: *position,
-        },
+        (Operation::Get { .. }, Some(Outcome::Value { position, version, value })) => {
+            Effect::Read { version: version.0, value: Some(value), position: *position }
+        }
         (
             Operation::CompareAndSet { expected, .. },
             Some(Outcome::Mismatch { position, version }),
@@ -279,34 +245,19 @@ fn to_op(entry: &Entry) -> Result<Op<'_>, String> {
                     entry.client
                 ));
             }
-            Effect::Read {
-                version: version.0,
-                value: None,
-                position: *position,
-            }
+            Effect::Read { version: version.0, value: None, position: *position }
         }
         (Operation::Put { value, .. }, outcome) => write_effect(entry, value, None, outcome)?,
-        (
-            Operation::CompareAndSet {
-                value, expected, ..
-            },
-            outcome,
-        ) => write_effect(entry, value, Some(expected.0), outcome)?,
+        (Operation::CompareAndSet { value, expected, .. }, outcome) => {
+            write_effect(entry, value, Some(expected.0), outcome)?
+        }
         (_, Some(outcome)) => return Err(unexpected_outcome(entry, outcome)),
         (Operation::WhoLeads {}, None) => return Err(String::from("promises nothing")),
     };
     if returned < entry.invoked {
-        return Err(format!(
-            "client {} has a response before its request",
-            entry.client
-        ));
+        return Err(format!("client {} has a response before its request", entry.client));
     }
-    Ok(Op {
-        entry,
-        invoked: entry.invoked,
-        returned,
-        effect,
-    })
+    Ok(Op { entry, invoked: entry.invoked, returned, effect })
 }
 
 fn write_effect<'a>(
@@ -317,24 +268,16 @@ fn write_effect<'a>(
 ) -> Result<Effect<'a>, String> {
     let result = match outcome {
         None => None,
-        Some(kv::Outcome::Written { position, version }) => Some(WriteResult {
-            version: version.0,
-            position: *position,
-        }),
+        Some(kv::Outcome::Written { position, version }) => {
+            Some(WriteResult { version: version.0, position: *position })
+        }
         Some(outcome) => return Err(unexpected_outcome(entry, outcome)),
     };
-    Ok(Effect::Write {
-        value,
-        expected,
-        result,
-    })
+    Ok(Effect::Write { value, expected, result })
 }
 
 fn unexpected_outcome(entry: &Entry, outcome: &kv::Outcome) -> String {
-    format!(
-        "client {} asks for {:?} and is told {outcome:?}",
-        entry.client, entry.operation
-    )
+    format!("client {} asks for {:?} and is told {outcome:?}", entry.client, entry.operation)
 }
 
 fn select_method(ops: &[Op<'_>]) -> Method {
@@ -346,11 +289,7 @@ fn select_method(ops: &[Op<'_>]) -> Method {
             Effect::Read { value, .. } => {
                 all_writes_blind &= value.is_some() || op.returned == NO_DEADLINE
             }
-            Effect::Write {
-                value,
-                expected,
-                result,
-            } => {
+            Effect::Write { value, expected, result } => {
                 all_writes_blind &= expected.is_none();
                 all_values_unique &= written_values.insert(*value);
                 if result.is_none() && !unknown_write_values.insert(*value) {
@@ -359,9 +298,5 @@ fn select_method(ops: &[Op<'_>]) -> Method {
             }
         }
     }
-    if all_writes_blind && all_values_unique {
-        Method::Zones
-    } else {
-        Method::Witness
-    }
+    if all_writes_blind && all_values_unique { Method::Zones } else { Method::Witness }
 }

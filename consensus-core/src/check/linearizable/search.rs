@@ -33,12 +33,8 @@ pub(super) fn check(ops: &[Op<'_>], spec: Spec) -> Result<(), String> {
         .iter()
         .filter(|op| op.returned < NO_DEADLINE || matches!(op.effect, Effect::Write { .. }))
         .collect();
-    let initial_register = Register {
-        value: None,
-        version: 0,
-        is_version_exact: true,
-        min_position: 0,
-    };
+    let initial_register =
+        Register { value: None, version: 0, is_version_exact: true, min_position: 0 };
     let mut visited_states = HashSet::new();
     let mut stack = vec![(vec![false; ops.len()], initial_register)];
     while let Some((is_linearized, register)) = stack.pop() {
@@ -70,11 +66,7 @@ impl<'a> Register<'a> {
     fn apply(&self, op: &Op<'a>, spec: Spec) -> Option<Self> {
         let mut next_register = self.clone();
         match op.effect {
-            Effect::Read {
-                version,
-                value,
-                position,
-            } if spec == Spec::Versions => {
+            Effect::Read { version, value, position } if spec == Spec::Versions => {
                 next_register.observe_version(version)?;
                 let value_matches = match (value, self.value) {
                     (None, _) => true,
@@ -86,11 +78,7 @@ impl<'a> Register<'a> {
             }
             Effect::Read { version: 0, .. } => self.value.is_none().then_some(())?,
             Effect::Read { value, .. } => (self.value == value).then_some(())?,
-            Effect::Write {
-                value,
-                expected,
-                result,
-            } => {
+            Effect::Write { value, expected, result } => {
                 if spec == Spec::Versions {
                     if let Some(expected_version) = expected {
                         next_register.observe_version(expected_version)?;
@@ -105,11 +93,8 @@ impl<'a> Register<'a> {
 
     /// Observes that the current version is `version`. Returns `None` if that is impossible.
     fn observe_version(&mut self, version: u64) -> Option<()> {
-        let is_possible = if self.is_version_exact {
-            version == self.version
-        } else {
-            version >= self.version
-        };
+        let is_possible =
+            if self.is_version_exact { version == self.version } else { version >= self.version };
         is_possible.then_some(())?;
         (self.version, self.is_version_exact) = (version, true);
         Some(())

@@ -32,24 +32,15 @@ pub(super) fn get(span_ms: (u64, u64), version: u64, value: &str) -> Entry {
 }
 
 pub(super) fn written(version: u64) -> kv::Outcome {
-    kv::Outcome::Written {
-        position: version,
-        version: Version(version),
-    }
+    kv::Outcome::Written { position: version, version: Version(version) }
 }
 
 pub(super) fn mismatch(version: u64) -> kv::Outcome {
-    kv::Outcome::Mismatch {
-        position: version,
-        version: Version(version),
-    }
+    kv::Outcome::Mismatch { position: version, version: Version(version) }
 }
 
 fn put_operation(value: &str) -> kv::Operation {
-    kv::Operation::Put {
-        key: KEY,
-        value: Bytes::copy_from_slice(value.as_bytes()),
-    }
+    kv::Operation::Put { key: KEY, value: Bytes::copy_from_slice(value.as_bytes()) }
 }
 
 fn cas_operation(expected_version: u64, value: &str) -> kv::Operation {
@@ -100,9 +91,7 @@ pub(super) fn assert_linearizable(history: &[Entry]) -> Report {
 
 #[track_caller]
 fn assert_rejected(history: &[Entry], expected_text: &str) {
-    let error = check(history)
-        .expect_err("no order explains this")
-        .to_string();
+    let error = check(history).expect_err("no order explains this").to_string();
     assert!(error.contains(expected_text), "{error}");
     for (_, ops) in group_by_key(history).expect("the operations are well-formed") {
         let spec = if select_method(&ops) == Method::Zones {
@@ -125,13 +114,8 @@ fn concurrent_operations_may_take_effect_in_either_order() {
 /// The second write reused the version of the first, which no client had read.
 #[test]
 fn a_lost_write_that_was_overwritten_is_seen_by_its_version() {
-    let history_with = |version| {
-        [
-            put((0, 10), 1, "a"),
-            put((20, 30), version, "b"),
-            get((40, 50), version, "b"),
-        ]
-    };
+    let history_with =
+        |version| [put((0, 10), 1, "a"), put((20, 30), version, "b"), get((40, 50), version, "b")];
     assert_linearizable(&history_with(1));
     let error = check_versions(&history_with(1)).expect_err("two writes made version 1");
     assert!(error.detail.contains("one version, two writes"), "{error}");
@@ -141,11 +125,7 @@ fn a_lost_write_that_was_overwritten_is_seen_by_its_version() {
 #[test]
 fn a_stale_read_is_rejected() {
     assert_rejected(
-        &[
-            put((0, 1), 1, "a"),
-            put((2, 3), 2, "b"),
-            get((4, 5), 1, "a"),
-        ],
+        &[put((0, 1), 1, "a"), put((2, 3), 2, "b"), get((4, 5), 1, "a")],
         "within that time",
     );
 }
@@ -154,39 +134,25 @@ fn a_stale_read_is_rejected() {
 fn a_read_that_goes_back_behind_another_read_is_rejected() {
     // Both overlap the write, but the first read has seen it.
     assert_rejected(
-        &[
-            put((0, 1), 1, "a"),
-            put((2, 20), 2, "b"),
-            get((3, 4), 2, "b"),
-            get((5, 6), 1, "a"),
-        ],
+        &[put((0, 1), 1, "a"), put((2, 20), 2, "b"), get((3, 4), 2, "b"), get((5, 6), 1, "a")],
         "within that time",
     );
 }
 
 #[test]
 fn a_lost_write_is_rejected() {
-    assert_rejected(
-        &[put((0, 1), 1, "a"), get((2, 3), 0, "")],
-        "nothing is written until",
-    );
+    assert_rejected(&[put((0, 1), 1, "a"), get((2, 3), 0, "")], "nothing is written until");
 }
 
 #[test]
 fn a_read_of_a_value_never_written_is_rejected() {
-    assert_rejected(
-        &[put((0, 1), 1, "a"), get((2, 3), 2, "b")],
-        "nobody ever wrote",
-    );
+    assert_rejected(&[put((0, 1), 1, "a"), get((2, 3), 2, "b")], "nobody ever wrote");
 }
 
 /// For example, the value of a first write that is not committed yet.
 #[test]
 fn a_value_with_the_version_of_an_unwritten_key_is_rejected() {
-    for history in [
-        vec![get((0, 1), 0, "a")],
-        vec![put((0, 5), 1, "a"), get((0, 1), 0, "a")],
-    ] {
+    for history in [vec![get((0, 1), 0, "a")], vec![put((0, 5), 1, "a"), get((0, 1), 0, "a")]] {
         let error = check(&history).expect_err("an unwritten key has no value");
         assert!(error.detail.contains("with version 0"), "{error}");
     }
@@ -194,10 +160,7 @@ fn a_value_with_the_version_of_an_unwritten_key_is_rejected() {
 
 #[test]
 fn a_read_from_the_future_is_rejected() {
-    assert_rejected(
-        &[get((0, 1), 1, "a"), put((2, 3), 1, "a")],
-        "from the future",
-    );
+    assert_rejected(&[get((0, 1), 1, "a"), put((2, 3), 1, "a")], "from the future");
 }
 
 #[test]
@@ -233,18 +196,10 @@ fn a_split_brain_is_rejected() {
 #[test]
 fn an_unknown_write_may_take_effect_late_or_never() {
     let write = unknown_entry(0, put_operation("a"));
-    assert_eq!(
-        assert_linearizable(&[write.clone(), get((5, 6), 0, "")]).unknown,
-        1
-    );
+    assert_eq!(assert_linearizable(&[write.clone(), get((5, 6), 0, "")]).unknown, 1);
     assert_linearizable(&[write.clone(), get((5, 6), 0, ""), get((7, 8), 1, "a")]);
     assert_rejected(
-        &[
-            write.clone(),
-            get((5, 6), 1, "a"),
-            put((7, 8), 2, "b"),
-            get((9, 10), 3, "a"),
-        ],
+        &[write.clone(), get((5, 6), 1, "a"), put((7, 8), 2, "b"), get((9, 10), 3, "a")],
         "within that time",
     );
     assert_rejected(
@@ -252,29 +207,18 @@ fn an_unknown_write_may_take_effect_late_or_never() {
         "from the future",
     );
     // The client gave up at 3 without an outcome: the write still counts as unknown.
-    let abandoned_write = Entry {
-        returned: Some(at_ms(3)),
-        ..write
-    };
+    let abandoned_write = Entry { returned: Some(at_ms(3)), ..write };
     assert_linearizable(&[abandoned_write, get((5, 6), 0, ""), get((7, 8), 1, "a")]);
 }
 
 #[test]
 fn one_version_taken_by_two_conditional_writes_is_rejected() {
     assert_rejected(
-        &[
-            put((0, 1), 1, "a"),
-            cas((2, 5), 1, "b", written(2)),
-            cas((2, 5), 1, "c", written(2)),
-        ],
+        &[put((0, 1), 1, "a"), cas((2, 5), 1, "b", written(2)), cas((2, 5), 1, "c", written(2))],
         "one version, two writes",
     );
     assert_rejected(
-        &[
-            put((0, 1), 1, "a"),
-            cas((2, 5), 1, "b", written(2)),
-            cas((2, 5), 1, "c", written(3)),
-        ],
+        &[put((0, 1), 1, "a"), cas((2, 5), 1, "b", written(2)), cas((2, 5), 1, "c", written(3))],
         "the newest is v2",
     );
 }
@@ -301,30 +245,20 @@ fn conditional_write_that_fails_on_a_stale_version_is_a_violation() {
 #[test]
 fn a_lost_conditional_write_is_rejected() {
     assert_rejected(
-        &[
-            cas((0, 1), 0, "a", written(1)),
-            cas((2, 3), 1, "b", written(2)),
-            get((4, 5), 1, "a"),
-        ],
+        &[cas((0, 1), 0, "a", written(1)), cas((2, 3), 1, "b", written(2)), get((4, 5), 1, "a")],
         "claims to come after",
     );
 }
 
 #[test]
 fn another_value_under_the_same_version_is_rejected() {
-    assert_rejected(
-        &[cas((0, 1), 0, "a", written(1)), get((2, 3), 1, "z")],
-        "is another value",
-    );
+    assert_rejected(&[cas((0, 1), 0, "a", written(1)), get((2, 3), 1, "z")], "is another value");
 }
 
 #[test]
 fn version_that_was_never_written_is_a_violation() {
     assert_rejected(
-        &[
-            cas((0, 1), 0, "a", written(1)),
-            cas((2, 3), 2, "b", written(3)),
-        ],
+        &[cas((0, 1), 0, "a", written(1)), cas((2, 3), 2, "b", written(3))],
         "nobody wrote it",
     );
 }
@@ -334,11 +268,7 @@ fn unknown_conditional_write_explains_its_observed_effect() {
     let unknown_write = unknown_entry(2, cas_operation(1, "b"));
     let first_write = cas((0, 1), 0, "a", written(1));
     // A later response reveals the unknown write by its value, by its version alone, or not at all.
-    assert_linearizable(&[
-        first_write.clone(),
-        unknown_write.clone(),
-        get((4, 5), 2, "b"),
-    ]);
+    assert_linearizable(&[first_write.clone(), unknown_write.clone(), get((4, 5), 2, "b")]);
     assert_linearizable(&[
         first_write.clone(),
         unknown_write.clone(),
@@ -351,12 +281,7 @@ fn unknown_conditional_write_explains_its_observed_effect() {
     ]);
     // The unknown write expected version 1, so it cannot have followed version 2.
     assert_rejected(
-        &[
-            first_write,
-            cas((1, 2), 1, "c", written(2)),
-            unknown_write,
-            get((4, 5), 3, "b"),
-        ],
+        &[first_write, cas((1, 2), 1, "c", written(2)), unknown_write, get((4, 5), 3, "b")],
         "the newest is v2",
     );
 }
@@ -393,17 +318,10 @@ fn response_of_the_wrong_kind_is_a_violation() {
 #[test]
 fn keys_are_checked_separately_and_leader_queries_are_ignored() {
     let mut other_key_write = put((0, 1), 1, "a");
-    other_key_write.operation = kv::Operation::Put {
-        key: Bytes::from_static(b"other"),
-        value: Bytes::from_static(b"a"),
-    };
-    let leader_query = entry(
-        (0, 1),
-        kv::Operation::WhoLeads {},
-        kv::Outcome::Leader {
-            node: crate::NodeId(1),
-        },
-    );
+    other_key_write.operation =
+        kv::Operation::Put { key: Bytes::from_static(b"other"), value: Bytes::from_static(b"a") };
+    let leader_query =
+        entry((0, 1), kv::Operation::WhoLeads {}, kv::Outcome::Leader { node: crate::NodeId(1) });
     let report = assert_linearizable(&[other_key_write, get((2, 3), 0, ""), leader_query]);
     assert_eq!((report.operations, report.keys, report.zones), (2, 2, 2));
 }

@@ -53,11 +53,7 @@ fn group_by_version<'a, 'b>(
             Effect::Read { .. } if op.returned == NO_DEADLINE => {}
             Effect::Read { version, .. } => versions.entry(version).or_default().reads.push(op),
             Effect::Write { result: None, .. } => unknown_writes.push(op),
-            Effect::Write {
-                expected,
-                result: Some(result),
-                ..
-            } => {
+            Effect::Write { expected, result: Some(result), .. } => {
                 if result.version == 0 {
                     return Err(format!("{op}, which is before the first"));
                 }
@@ -106,11 +102,7 @@ fn identify_writers<'a, 'b>(
             return Err(format!("{read}, which nobody wrote as v{version_number}"));
         };
         version_ops.write = Some(op);
-        if let Effect::Write {
-            expected: Some(expected),
-            ..
-        } = op.effect
-        {
+        if let Effect::Write { expected: Some(expected), .. } = op.effect {
             implied_versions.push(expected);
         }
     }
@@ -157,9 +149,7 @@ fn choose_writers<'a, 'b>(
                 .copied()
                 .or_else(|| blind_writes.next_if(|op| op.invoked <= deadline));
             if version_ops.write.is_none() {
-                return Err(format!(
-                    "version {version_number} is seen, and nobody wrote it"
-                ));
+                return Err(format!("version {version_number} is seen, and nobody wrote it"));
             }
         }
         previous_version = *version_number;
@@ -175,9 +165,8 @@ fn deadlines(versions: &Versions<'_, '_>) -> Vec<Time> {
         .rev()
         .map(|version_ops| {
             let ops = version_ops.write.iter().chain(&version_ops.reads);
-            earliest_return = ops.fold(earliest_return, |earliest_return, op| {
-                earliest_return.min(op.returned)
-            });
+            earliest_return =
+                ops.fold(earliest_return, |earliest_return, op| earliest_return.min(op.returned));
             earliest_return
         })
         .collect();
@@ -192,12 +181,7 @@ fn replay(versions: &Versions<'_, '_>) -> Result<(), String> {
         let mut value: Option<&Bytes> = None;
         if let Some(op) = version_ops.write {
             order.write(op)?;
-            if let Effect::Write {
-                value: written_value,
-                expected,
-                ..
-            } = op.effect
-            {
+            if let Effect::Write { value: written_value, expected, .. } = op.effect {
                 if expected.is_some_and(|expected| expected != previous_version) {
                     return Err(format!(
                         "{op} as v{version_number}, but then the newest is v{previous_version}"
@@ -210,10 +194,7 @@ fn replay(versions: &Versions<'_, '_>) -> Result<(), String> {
         reads.sort_by_key(|read| (position(read), read.invoked));
         for read in &reads {
             order.read(read)?;
-            if let Effect::Read {
-                value: Some(read_value),
-                ..
-            } = read.effect
+            if let Effect::Read { value: Some(read_value), .. } = read.effect
                 && value.map_or(!read_value.is_empty(), |value| value != read_value)
             {
                 return Err(format!("{read}, but v{version_number} is another value"));
@@ -271,10 +252,7 @@ impl<'a, 'b> ReplayOrder<'a, 'b> {
         {
             return Err(format!("{op}, but claims to come after {last_invoked_op}"));
         }
-        if self
-            .last_invoked_op
-            .is_none_or(|last_invoked_op| op.invoked > last_invoked_op.invoked)
-        {
+        if self.last_invoked_op.is_none_or(|last_invoked_op| op.invoked > last_invoked_op.invoked) {
             self.last_invoked_op = Some(op);
         }
         Ok(())

@@ -99,9 +99,7 @@ fn test_block(block_number: u64) -> Bytes {
         299 => 5 << 20,
         _ => 17 * block_number as usize,
     };
-    let pattern: Bytes = (0..257)
-        .map(|offset| (block_number + offset) as u8)
-        .collect();
+    let pattern: Bytes = (0..257).map(|offset| (block_number + offset) as u8).collect();
     Bytes::from(pattern.repeat(length / pattern.len() + 1)).slice(..length)
 }
 
@@ -117,12 +115,7 @@ fn check_blocks(
             return Err(StoreViolation::Altered(*block_number));
         }
     }
-    let missing_block = live_range.find(|block_number| {
-        blocks
-            .binary_search_by_key(block_number, |block| block.0)
-            .is_err()
-    });
-    missing_block.map_or(Ok(()), |block_number| {
-        Err(StoreViolation::Lost(block_number))
-    })
+    let missing_block = live_range
+        .find(|block_number| blocks.binary_search_by_key(block_number, |block| block.0).is_err());
+    missing_block.map_or(Ok(()), |block_number| Err(StoreViolation::Lost(block_number)))
 }

@@ -50,10 +50,7 @@ impl Metadata {
 
     /// Records each permanent setting at its first use, and compares it from then on.
     pub(super) fn pin_settings(&mut self, settings: &[(&str, String)]) -> Result<(), NodeError> {
-        for (name, value) in settings
-            .iter()
-            .filter(|(name, _)| PERMANENT_SETTINGS.contains(name))
-        {
+        for (name, value) in settings.iter().filter(|(name, _)| PERMANENT_SETTINGS.contains(name)) {
             match self
                 .permanent_settings
                 .iter()
@@ -61,15 +58,10 @@ impl Metadata {
                 .cloned()
             {
                 Some((name, stored_value)) if stored_value != *value => {
-                    return Err(NodeError::SettingChanged {
-                        name,
-                        stored: stored_value,
-                    });
+                    return Err(NodeError::SettingChanged { name, stored: stored_value });
                 }
                 Some(_) => {}
-                None => self
-                    .permanent_settings
-                    .push(((*name).into(), value.clone())),
+                None => self.permanent_settings.push(((*name).into(), value.clone())),
             }
         }
         Ok(())
@@ -119,9 +111,7 @@ pub(super) struct Contents {
 impl Contents {
     pub(super) fn decode_records<R: Wire>(&self) -> Result<Vec<(Lsn, R)>, DecodeError> {
         let records = self.records.iter();
-        records
-            .map(|(lsn, bytes)| Ok((*lsn, R::decode(bytes.clone())?)))
-            .collect()
+        records.map(|(lsn, bytes)| Ok((*lsn, R::decode(bytes.clone())?))).collect()
     }
 }
 
@@ -130,17 +120,12 @@ fn parse_block(block: Bytes) -> Result<(Lsn, Vec<(u8, Bytes)>), DecodeError> {
     let mut input = Decoder::new(block);
     let (previous_lsn, mut items) = (Lsn::take(&mut input)?, Vec::new());
     if previous_lsn.0 > u64::MAX / 2 {
-        return Err(DecodeError::OutOfRange {
-            what: error_context,
-        });
+        return Err(DecodeError::OutOfRange { what: error_context });
     }
     while input.remaining() > 0 {
         let kind = input.byte(error_context)?;
         if ![RECORD_KIND, METADATA_KIND, SNAPSHOT_KIND].contains(&kind) {
-            return Err(DecodeError::UnknownKind {
-                kind,
-                what: error_context,
-            });
+            return Err(DecodeError::UnknownKind { kind, what: error_context });
         }
         let length = input.slice(4, error_context)?.get_u32_le();
         items.push((kind, input.slice(length as usize, error_context)?));
@@ -215,9 +200,7 @@ impl<S: Store> Journal<S> {
         }
         let metadata = newest_metadata(&blocks)?;
         if metadata.disk != store.id() {
-            return Err(NodeError::Damaged(
-                "its blocks were written under another store ID",
-            ));
+            return Err(NodeError::Damaged("its blocks were written under another store ID"));
         }
         blocks.retain(|(block_number, _)| *block_number >= metadata.first_block);
         let mut journal = Self::new(store, metadata, compaction_threshold_bytes);
@@ -300,9 +283,7 @@ impl<S: Store> Journal<S> {
     #[inline]
     pub(super) fn write_block(&mut self) -> Result<(), NodeError> {
         if !self.buffer.is_empty() {
-            self.store
-                .append(self.next_block, &self.buffer)
-                .map_err(NodeError::Store)?;
+            self.store.append(self.next_block, &self.buffer).map_err(NodeError::Store)?;
             self.track_block(self.buffer.len());
             self.buffer.clear();
             self.buffer.shrink_to(RETAINED_BUFFER_BYTES);
@@ -324,10 +305,8 @@ impl<S: Store> Journal<S> {
     /// Returns the LSN before which to reclaim. The newest records are spared: most would soon be
     /// obsolete anyway, and a follower that lags slightly would need a snapshot without them.
     pub(super) fn begin_compaction(&mut self) -> Option<Lsn> {
-        self.compact_at_bytes = self
-            .stored_bytes
-            .saturating_mul(2)
-            .max(self.compaction_threshold_bytes);
+        self.compact_at_bytes =
+            self.stored_bytes.saturating_mul(2).max(self.compaction_threshold_bytes);
         let mut newer_bytes = 0;
         let (last_lsn, _) = self.blocks.iter().rev().find(|(_, block_bytes)| {
             newer_bytes += block_bytes;
@@ -341,21 +320,16 @@ impl<S: Store> Journal<S> {
     pub(super) fn release(&mut self, before_lsn: Lsn) -> Result<(), NodeError> {
         self.metadata.first_record_lsn = before_lsn.max(self.metadata.first_record_lsn);
         while Some(self.metadata.first_block) != self.snapshot_block
-            && let Some((_, block_bytes)) = self
-                .blocks
-                .pop_front_if(|(last_lsn, _)| *last_lsn < before_lsn)
+            && let Some((_, block_bytes)) =
+                self.blocks.pop_front_if(|(last_lsn, _)| *last_lsn < before_lsn)
         {
             self.metadata.first_block += 1;
             self.stored_bytes -= block_bytes;
         }
         // The old metadata may be in a deleted block.
         self.write_metadata()?;
-        self.compact_at_bytes = self
-            .stored_bytes
-            .saturating_mul(2)
-            .max(self.compaction_threshold_bytes);
-        self.store
-            .release(self.metadata.first_block)
-            .map_err(NodeError::Store)
+        self.compact_at_bytes =
+            self.stored_bytes.saturating_mul(2).max(self.compaction_threshold_bytes);
+        self.store.release(self.metadata.first_block).map_err(NodeError::Store)
     }
 }

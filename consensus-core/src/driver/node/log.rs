@@ -111,10 +111,7 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
         if commands.payload_bytes() > PROPOSAL_BYTES_MAX {
             self.reject(None);
         } else if !commands.is_empty() {
-            self.enqueue(Request::Propose {
-                token: None,
-                commands,
-            });
+            self.enqueue(Request::Propose { token: None, commands });
         }
     }
 
@@ -125,12 +122,8 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
 
     /// Frees the memory of a request that has timed out. It may still be executed.
     pub fn cancel(&mut self, token: Token) {
-        self.log
-            .proposals
-            .retain(|proposal| proposal.token != token);
-        self.log
-            .pending_reads
-            .retain(|(_, read_token)| *read_token != token);
+        self.log.proposals.retain(|proposal| proposal.token != token);
+        self.log.pending_reads.retain(|(_, read_token)| *read_token != token);
         self.enqueue(Request::Cancel { token });
     }
 
@@ -161,19 +154,14 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
             coming: Vec::new(),
             size: state.len() as u64,
         };
-        self.queued_inputs
-            .push(QueuedInput::Snapshot(Box::new(manifest), state));
+        self.queued_inputs.push(QueuedInput::Snapshot(Box::new(manifest), state));
         Ok(())
     }
 
     /// This node and its store, for [`MemberChange::AddLearner`] at the leader.
     #[must_use]
     pub fn member(&self) -> Member {
-        Member {
-            node: self.id(),
-            disk: self.journal.metadata.disk,
-            context: Bytes::new(),
-        }
+        Member { node: self.id(), disk: self.journal.metadata.disk, context: Bytes::new() }
     }
 
     /// Changes the membership atomically, at the leader. Unless it is [rejected](LogEvent::Rejected)
@@ -245,32 +233,16 @@ impl LogState {
         snapshot: Option<(SnapshotId, Bytes)>,
         snapshot_threshold_bytes: u64,
     ) -> Self {
-        Self {
-            snapshots: Vec::from_iter(snapshot),
-            snapshot_threshold_bytes,
-            ..Self::default()
-        }
+        Self { snapshots: Vec::from_iter(snapshot), snapshot_threshold_bytes, ..Self::default() }
     }
 
     #[inline]
     pub(super) fn translate(&mut self, event: Event, events: &mut VecDeque<LogEvent>) {
         match event {
             Event::Committed(entries) => self.on_committed(entries, events),
-            Event::Appended {
-                token,
-                first: index,
-                epoch,
-            } => {
-                let proposal = Proposal {
-                    index,
-                    epoch,
-                    token,
-                };
-                if self
-                    .proposals
-                    .back()
-                    .is_none_or(|last_proposal| last_proposal.index <= index)
-                {
+            Event::Appended { token, first: index, epoch } => {
+                let proposal = Proposal { index, epoch, token };
+                if self.proposals.back().is_none_or(|last_proposal| last_proposal.index <= index) {
                     self.proposals.push_back(proposal);
                 } else {
                     // Proposals of an earlier leadership are still undecided.
@@ -279,9 +251,8 @@ impl LogState {
                 }
             }
             Event::ReadReady { token, index } => {
-                let position = self
-                    .pending_reads
-                    .partition_point(|(other_index, _)| *other_index <= index);
+                let position =
+                    self.pending_reads.partition_point(|(other_index, _)| *other_index <= index);
                 self.pending_reads.insert(position, (index, token));
                 self.release_reads(events);
             }
@@ -309,26 +280,19 @@ impl LogState {
             (RUN_OVERHEAD_BYTES + entries.count() + entries.payload_bytes()) as u64;
         // Splits the run around this node's proposals. `token` belongs to the entry at `next_index`.
         let mut token = None;
-        while let Some(proposal) = self
-            .proposals
-            .pop_front_if(|proposal| proposal.index <= last_index)
+        while let Some(proposal) =
+            self.proposals.pop_front_if(|proposal| proposal.index <= last_index)
         {
             // An index and an epoch identify an entry.
             if !has_commands || proposal.epoch != entries.epoch() {
                 let reason = Reason::NotLeader { hint: self.leader };
-                events.push_back(LogEvent::Rejected {
-                    token: Some(proposal.token),
-                    reason,
-                });
+                events.push_back(LogEvent::Rejected { token: Some(proposal.token), reason });
                 continue;
             }
             if next_index < proposal.index
                 && let Some(commands) = entries.cut(next_index..proposal.index)
             {
-                events.push_back(LogEvent::Committed {
-                    commands,
-                    token: None,
-                });
+                events.push_back(LogEvent::Committed { commands, token: None });
             }
             (next_index, token) = (proposal.index, Some(proposal.token));
             if next_index < last_index
@@ -364,9 +328,8 @@ impl LogState {
         let state = state.expect("an adopted snapshot is kept until the end of the step");
         self.last_delivered = (index, manifest.epoch);
         events.push_back(LogEvent::Restore { index, state });
-        while let Some(Proposal { token, .. }) = self
-            .proposals
-            .pop_front_if(|proposal| proposal.index <= index)
+        while let Some(Proposal { token, .. }) =
+            self.proposals.pop_front_if(|proposal| proposal.index <= index)
         {
             events.push_back(LogEvent::OutcomeUnknown { token });
         }
@@ -375,9 +338,8 @@ impl LogState {
 
     #[inline]
     fn release_reads(&mut self, events: &mut VecDeque<LogEvent>) {
-        while let Some((_, token)) = self
-            .pending_reads
-            .pop_front_if(|(index, _)| *index <= self.last_delivered.0)
+        while let Some((_, token)) =
+            self.pending_reads.pop_front_if(|(index, _)| *index <= self.last_delivered.0)
         {
             events.push_back(LogEvent::ReadReady { token });
         }
@@ -393,10 +355,7 @@ impl LogState {
     }
 
     pub(super) fn snapshot(&self, id: SnapshotId) -> Option<Bytes> {
-        let (_, state) = self
-            .snapshots
-            .iter()
-            .find(|(other_id, _)| *other_id == id)?;
+        let (_, state) = self.snapshots.iter().find(|(other_id, _)| *other_id == id)?;
         Some(state.clone())
     }
 
@@ -406,8 +365,7 @@ impl LogState {
     }
 
     pub(super) fn drop_old_snapshots(&mut self) {
-        self.snapshots
-            .drain(..self.snapshots.len().saturating_sub(1));
+        self.snapshots.drain(..self.snapshots.len().saturating_sub(1));
     }
 
     #[inline]
@@ -424,10 +382,8 @@ impl LogState {
         {
             return false;
         }
-        self.snapshot_transfers.insert(
-            peer,
-            (manifest.id, now + Duration::from_micros(manifest.size)),
-        );
+        self.snapshot_transfers
+            .insert(peer, (manifest.id, now + Duration::from_micros(manifest.size)));
         true
     }
 }

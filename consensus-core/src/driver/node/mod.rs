@@ -54,11 +54,7 @@ pub struct NodeOptions<O> {
 
 impl<O> From<O> for NodeOptions<O> {
     fn from(protocol_options: O) -> Self {
-        Self {
-            protocol: protocol_options,
-            compact_bytes: 4 << 20,
-            seed: 0,
-        }
+        Self { protocol: protocol_options, compact_bytes: 4 << 20, seed: 0 }
     }
 }
 
@@ -116,9 +112,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         options: impl Into<NodeOptions<P::Options>>,
     ) -> Result<Self, NodeError> {
         if !members.contains(&id) {
-            return Err(NodeError::Config(alloc::format!(
-                "the members must include node {id}"
-            )));
+            return Err(NodeError::Config(alloc::format!("the members must include node {id}")));
         }
         let metadata = Metadata::new(P::NAME, id, store.id(), members);
         Self::format(metadata, store, options.into())
@@ -137,10 +131,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         let (journal, contents) = Journal::open(store, options.compact_bytes)?;
         let Metadata { node, protocol, .. } = &journal.metadata;
         if *node != id || protocol != P::NAME {
-            return Err(NodeError::ForeignStore {
-                node: *node,
-                protocol: protocol.clone(),
-            });
+            return Err(NodeError::ForeignStore { node: *node, protocol: protocol.clone() });
         }
         Self::start(journal, contents, &options)
     }
@@ -154,9 +145,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             return Err(NodeError::Config("node IDs start at 1".into()));
         }
         if metadata.disk.0 == 0 {
-            return Err(NodeError::Config(
-                "the store's ID must be random, not zero".into(),
-            ));
+            return Err(NodeError::Config("the store's ID must be random, not zero".into()));
         }
         let journal = Journal::create(store, metadata, options.compact_bytes)?;
         Self::start(journal, Contents::default(), &options)
@@ -213,10 +202,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     /// lose, repeat and reorder messages, but not alter them.
     #[inline]
     pub fn receive(&mut self, from: NodeId, message: impl Into<Bytes>) {
-        hot_vec::push(
-            &mut self.queued_inputs,
-            QueuedInput::Message(from, message.into()),
-        );
+        hot_vec::push(&mut self.queued_inputs, QueuedInput::Message(from, message.into()));
     }
 
     /// Queues a request of Paxos or of a commit protocol for the next step.
@@ -257,10 +243,8 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         }
         let reclaim_deadline = self.reclaim_target.map(|_| self.now + RECLAIM_INTERVAL);
         let earlier_of = |a: Option<Time>, b: Option<Time>| a.min(b).or(a).or(b);
-        let deadline = earlier_of(
-            self.timers.next(),
-            earlier_of(self.write_deadline, reclaim_deadline),
-        )?;
+        let deadline =
+            earlier_of(self.timers.next(), earlier_of(self.write_deadline, reclaim_deadline))?;
         Some(deadline.since(Time::ZERO))
     }
 

@@ -69,9 +69,7 @@ impl Peers {
         protocol: &P,
     ) -> Self {
         settings.insert(0, ("protocol", P::NAME.into()));
-        let settings = settings
-            .into_iter()
-            .map(|(name, value)| (name.into(), value));
+        let settings = settings.into_iter().map(|(name, value)| (name.into(), value));
         Self {
             node,
             disk,
@@ -88,10 +86,7 @@ impl Peers {
     fn peer_position_or_insert(&mut self, id: NodeId) -> usize {
         let existing_position = self.peers.iter().position(|peer| peer.id == id);
         existing_position.unwrap_or_else(|| {
-            self.peers.push(Peer {
-                id,
-                ..Peer::default()
-            });
+            self.peers.push(Peer { id, ..Peer::default() });
             self.peers.len() - 1
         })
     }
@@ -137,11 +132,7 @@ impl Peers {
     /// The length of the header of `message`, if the same header was already accepted.
     #[inline]
     pub(super) fn known_header_len(&self, from: NodeId, message: &[u8]) -> Option<usize> {
-        let header = &self
-            .peers
-            .iter()
-            .find(|peer| peer.id == from)?
-            .incoming_header;
+        let header = &self.peers.iter().find(|peer| peer.id == from)?.incoming_header;
         (!header.is_empty() && message.starts_with(header)).then_some(header.len())
     }
 
@@ -157,11 +148,7 @@ impl Peers {
         match input.byte(error_context)? {
             HEADER_VERSION => {}
             kind => {
-                return Err(DecodeError::UnknownKind {
-                    kind,
-                    what: error_context,
-                }
-                .into());
+                return Err(DecodeError::UnknownKind { kind, what: error_context }.into());
             }
         }
         let (sender, sender_disk): (NodeId, DiskId) = Field::take(input)?;
@@ -170,11 +157,7 @@ impl Peers {
             1 => Standing::Joining,
             2 => Standing::Added(Index::take(input)?),
             kind => {
-                return Err(DecodeError::UnknownKind {
-                    kind,
-                    what: error_context,
-                }
-                .into());
+                return Err(DecodeError::UnknownKind { kind, what: error_context }.into());
             }
         };
         let sender_settings: Vec<(String, String)> = Field::take(input)?;
@@ -189,10 +172,8 @@ impl Peers {
             }
         }
 
-        let (position, claim) = (
-            self.peer_position_or_insert(from),
-            Claim::new(sender_disk, standing),
-        );
+        let (position, claim) =
+            (self.peer_position_or_insert(from), Claim::new(sender_disk, standing));
         let peer = &mut self.peers[position];
         if !peer.admits(&claim, rosters(protocol).as_deref(), metadata) {
             return Err(DropReason::SenderReplaced);
@@ -213,8 +194,7 @@ impl Peers {
             return Err(DropReason::ReceiverReplaced);
         }
         let header_len = message.len() - input.remaining();
-        peer.incoming_header
-            .extend_from_slice(&message[..header_len]);
+        peer.incoming_header.extend_from_slice(&message[..header_len]);
         Ok((header_len, claim))
     }
 
@@ -251,16 +231,11 @@ impl Peers {
 
     #[cold]
     pub(super) fn count_drop(&mut self, from: NodeId, reason: DropReason) {
-        let count = self
-            .dropped_messages
-            .get(&from)
-            .map_or(0, |(count, _)| *count);
+        let count = self.dropped_messages.get(&from).map_or(0, |(count, _)| *count);
         self.dropped_messages.insert(from, (count + 1, reason));
     }
 
     pub(super) fn dropped_messages(&self) -> impl Iterator<Item = (NodeId, u64, &DropReason)> {
-        self.dropped_messages
-            .iter()
-            .map(|(peer, (count, reason))| (*peer, *count, reason))
+        self.dropped_messages.iter().map(|(peer, (count, reason))| (*peer, *count, reason))
     }
 }

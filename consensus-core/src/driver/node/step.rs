@@ -115,8 +115,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         if self.log.has_snapshot_work() {
             self.send_snapshots(&mut send);
         }
-        self.peers
-            .sync_with_rosters(&self.protocol, &self.journal.metadata);
+        self.peers.sync_with_rosters(&self.protocol, &self.journal.metadata);
         if self.peers.is_standing_stale {
             self.journal.write_block()?;
             self.peers.update_standing(&self.protocol);
@@ -127,8 +126,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
 
     #[inline(always)]
     fn handle(&mut self, input: Input<P>) {
-        self.protocol
-            .handle(self.now, input, &mut self.stepper.effects);
+        self.protocol.handle(self.now, input, &mut self.stepper.effects);
     }
 
     #[inline(always)]
@@ -147,8 +145,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     #[inline]
     fn handle_message(&mut self, from: NodeId, mut message: Bytes, has_new_peer: &mut bool) {
         // An earlier input of this batch may have replaced the sender's disk.
-        self.peers
-            .sync_with_rosters(&self.protocol, &self.journal.metadata);
+        self.peers.sync_with_rosters(&self.protocol, &self.journal.metadata);
         let known_header_len = self.peers.known_header_len(from, &message);
         let Some(header_len) =
             known_header_len.or_else(|| self.admit(from, &message, has_new_peer))
@@ -170,12 +167,9 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     #[cold]
     fn admit(&mut self, from: NodeId, message: &Bytes, has_new_peer: &mut bool) -> Option<usize> {
         let metadata = &mut self.journal.metadata;
-        let check_result = self
-            .peers
-            .check_header(from, message, &self.protocol, metadata);
-        let (header_len, claim) = check_result
-            .map_err(|reason| self.peers.count_drop(from, reason))
-            .ok()?;
+        let check_result = self.peers.check_header(from, message, &self.protocol, metadata);
+        let (header_len, claim) =
+            check_result.map_err(|reason| self.peers.count_drop(from, reason)).ok()?;
         if claim.standing == Standing::Initial && metadata.bootstrap_disk(from).is_none() {
             metadata.bootstrap_disks.push((from, claim.disk));
             *has_new_peer = true;
@@ -188,24 +182,15 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         let (mut input, error_context) = (Decoder::new(body), "message");
         let kind = input.byte(error_context)?;
         if kind != KIND_SNAPSHOT || P::CONTRACT != Contract::ReplicatedLog {
-            return Err(DecodeError::UnknownKind {
-                kind,
-                what: error_context,
-            });
+            return Err(DecodeError::UnknownKind { kind, what: error_context });
         }
         let (manifest, state): (Box<Manifest>, Bytes) = Field::take(&mut input)?;
         input.finish(error_context)?;
         // A node's snapshot IDs end in the index, so a newer snapshot never has the current ID.
         if manifest.id.0 as u64 != manifest.index.0 {
-            return Err(DecodeError::OutOfRange {
-                what: "snapshot ID",
-            });
+            return Err(DecodeError::OutOfRange { what: "snapshot ID" });
         }
-        self.offer_snapshot(
-            manifest.id,
-            state,
-            Request::SnapshotReceived { from, manifest },
-        );
+        self.offer_snapshot(manifest.id, state, Request::SnapshotReceived { from, manifest });
         Ok(())
     }
 
@@ -236,8 +221,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             let Some(state) = self.log.snapshot(id) else {
                 // The protocol then asks to send its newest snapshot instead.
                 let failure_request = P::Event::log_request(Request::SnapshotFailed { peer, id });
-                self.queued_inputs
-                    .extend(failure_request.map(QueuedInput::Request));
+                self.queued_inputs.extend(failure_request.map(QueuedInput::Request));
                 continue;
             };
             let buffer = self.peers.begin_message(peer, KIND_SNAPSHOT);
@@ -274,8 +258,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
                 send,
             };
             let durable_input = durable_lsn.into_iter().map(Input::Durable);
-            self.stepper
-                .step(&mut self.protocol, self.now, durable_input, &mut outlet);
+            self.stepper.step(&mut self.protocol, self.now, durable_input, &mut outlet);
             let effects = &self.stepper.effects;
             if effects.last_lsn == effects.durable_lsn {
                 break;
@@ -283,10 +266,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             let is_forced = effects.forced_lsn > effects.durable_lsn;
             self.buffer_records();
             if !is_forced
-                && self.now
-                    < *self
-                        .write_deadline
-                        .get_or_insert(self.now + LAZY_WRITE_DELAY)
+                && self.now < *self.write_deadline.get_or_insert(self.now + LAZY_WRITE_DELAY)
             {
                 break;
             }
@@ -306,15 +286,11 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
 
     #[inline]
     fn update_timers(&mut self) {
-        hot_vec::drain_each(
-            &mut self.stepper.effects.timers,
-            |(timer, delay)| match delay {
-                Some(delay_range) => self.timers.set(
-                    timer,
-                    self.now + draw_delay(&mut self.rng_state, delay_range),
-                ),
-                None => self.timers.cancel(timer),
-            },
-        );
+        hot_vec::drain_each(&mut self.stepper.effects.timers, |(timer, delay)| match delay {
+            Some(delay_range) => {
+                self.timers.set(timer, self.now + draw_delay(&mut self.rng_state, delay_range))
+            }
+            None => self.timers.cancel(timer),
+        });
     }
 }

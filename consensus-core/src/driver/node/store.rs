@@ -75,15 +75,13 @@ impl Store for MemoryStore {
     }
 
     fn append(&mut self, block_number: u64, block: &[u8]) -> Result<(), StoreError> {
-        self.blocks
-            .push_back((block_number, Bytes::copy_from_slice(block)));
+        self.blocks.push_back((block_number, Bytes::copy_from_slice(block)));
         Ok(())
     }
 
     fn release(&mut self, before_block: u64) -> Result<(), StoreError> {
-        let released_count = self
-            .blocks
-            .partition_point(|(block_number, _)| *block_number < before_block);
+        let released_count =
+            self.blocks.partition_point(|(block_number, _)| *block_number < before_block);
         self.blocks.drain(..released_count);
         Ok(())
     }

@@ -17,10 +17,8 @@ use std::{
 };
 
 /// The node checks its own identity. This one keeps stores and servers' data directories apart.
-const STORE_IDENTITY: Identity = Identity {
-    cluster: ClusterId(u128::from_be_bytes(*b"node::WalStore/1")),
-    node: NodeId(1),
-};
+const STORE_IDENTITY: Identity =
+    Identity { cluster: ClusterId(u128::from_be_bytes(*b"node::WalStore/1")), node: NodeId(1) };
 const GROUP: GroupId = GroupId(0);
 /// The log's limit for one batch, less room for its framing.
 const BLOCK_BYTES_MAX: usize = 500 << 20;
@@ -74,10 +72,7 @@ impl WalStore {
     pub fn open(dir: impl AsRef<Path>) -> Result<Self, StoreError> {
         let (completion_tx, completion_rx) = channel();
         // Space is freed in whole segments, so they match the default of `compact_bytes`.
-        let options = wal::Options {
-            segment_bytes: 4 << 20,
-            ..wal::Options::default()
-        };
+        let options = wal::Options { segment_bytes: 4 << 20, ..wal::Options::default() };
         let (file_system, completion_sender) = (platform::files(), CompletionSender(completion_tx));
         let (opened_wal, _) = Wal::open_within(
             file_system,
@@ -117,11 +112,9 @@ impl Store for WalStore {
             return Err("an earlier write failed".into());
         }
         if Lsn(block_number) != self.durable_lsn.next() {
-            return Err(format!(
-                "block {block_number} cannot follow block {}",
-                self.durable_lsn
-            )
-            .into());
+            return Err(
+                format!("block {block_number} cannot follow block {}", self.durable_lsn).into()
+            );
         }
         if block.len() > BLOCK_BYTES_MAX {
             return Err("one step wrote more than 500 MiB: pass in fewer inputs per step".into());

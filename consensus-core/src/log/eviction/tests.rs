@@ -52,9 +52,8 @@ impl LogWithWal {
         loop {
             let mut runs = Vec::new();
             self.tail.eviction().begin_flush();
-            let last_delivered = self
-                .tail
-                .deliver(next_index, self.tail.last(), |run| runs.push(run));
+            let last_delivered =
+                self.tail.deliver(next_index, self.tail.last(), |run| runs.push(run));
             self.evict();
             largest_portion_bytes =
                 largest_portion_bytes.max(runs.iter().map(Run::payload_bytes).sum());
@@ -83,10 +82,7 @@ fn a_long_log_stays_within_its_limit_and_is_delivered_in_portions() {
         log.evict();
         assert!(log.tail.resident_bytes() <= 10_000);
     }
-    assert_eq!(
-        log.tail.bytes(),
-        log.wal.iter().map(Run::payload_bytes).sum::<usize>()
-    );
+    assert_eq!(log.tail.bytes(), log.wal.iter().map(Run::payload_bytes).sum::<usize>());
     assert!(log.tail.bytes() > 100_000 && log.tail.runs().count() < 150);
     assert!(log.replay() <= 15_000);
 }
@@ -129,9 +125,7 @@ fn an_entry_of_another_epoch_is_not_taken_for_the_evicted_one() {
     log.wal = other_log.wal;
     assert_eq!(log.tail.read(Index(2), usize::MAX), None);
     assert_eq!(
-        log.serve_read_back()
-            .expect_err("the entry is missing")
-            .to_string(),
+        log.serve_read_back().expect_err("the entry is missing").to_string(),
         format!(
             "entry {} is missing from records {1} to {1}, to which it was written",
             Index(2),
@@ -151,10 +145,7 @@ fn a_paused_application_gets_no_entries_even_if_they_were_read_for_a_follower() 
     assert!(log.tail.eviction().wanted().is_none());
     assert_eq!(log.tail.read(Index(1), usize::MAX), None);
     log.serve_read_back().expect("the WAL has every entry");
-    assert_eq!(
-        log.tail.read(Index(1), usize::MAX).as_ref(),
-        log.wal.first()
-    );
+    assert_eq!(log.tail.read(Index(1), usize::MAX).as_ref(), log.wal.first());
     assert_eq!(deliver(&mut log), Index::ZERO);
     log.tail.eviction().pause_delivery(false);
     assert_eq!(deliver(&mut log), Index(3));

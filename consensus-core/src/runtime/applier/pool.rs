@@ -67,19 +67,14 @@ impl Pool {
         let runtime_id = Handle::current().id();
         let mut pools = lock(&POOLS);
         pools.retain(|(_, pool)| pool.strong_count() > 0);
-        let mut runtime_pools = pools
-            .iter()
-            .filter(|(pool_runtime_id, _)| *pool_runtime_id == runtime_id);
+        let mut runtime_pools =
+            pools.iter().filter(|(pool_runtime_id, _)| *pool_runtime_id == runtime_id);
         if let Some(pool) = runtime_pools.find_map(|(_, pool)| pool.upgrade()) {
             return pool;
         }
         let queue = Arc::<JobQueue>::default();
         let dispatcher = tokio::spawn(dispatch(Arc::clone(&queue))).abort_handle();
-        let pool = Arc::new(Self {
-            queue,
-            dispatcher,
-            jobs_in_flight: AtomicUsize::new(0),
-        });
+        let pool = Arc::new(Self { queue, dispatcher, jobs_in_flight: AtomicUsize::new(0) });
         pools.push((runtime_id, Arc::downgrade(&pool)));
         pool
     }
@@ -131,9 +126,9 @@ async fn dispatch(queue: Arc<JobQueue>) {
             let workers = (0..queue.len().min(thread_count)).map(|_| Worker::start(&queue));
             // Tokio panics if it has no blocking thread and cannot create one. This task must
             // survive that, or all services would wait forever.
-            let Ok(last_worker) = catch_unwind(AssertUnwindSafe(|| {
-                workers.reduce(|_, last_worker| last_worker)
-            })) else {
+            let Ok(last_worker) =
+                catch_unwind(AssertUnwindSafe(|| workers.reduce(|_, last_worker| last_worker)))
+            else {
                 sleep(SPAWN_RETRY_DELAY).await;
                 continue;
             };
@@ -197,9 +192,7 @@ mod tests {
         for job_number in 0..100 {
             let done_tx = done_tx.clone();
             let _ = pool.submit(move || {
-                done_tx
-                    .send((job_number, thread::current().id()))
-                    .expect("awaited")
+                done_tx.send((job_number, thread::current().id())).expect("awaited")
             });
         }
         let mut thread_ids = Vec::new();

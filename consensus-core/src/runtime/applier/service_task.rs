@@ -207,10 +207,7 @@ impl<A: Algorithm> ServiceChannel<A> {
         let mut queue = lock(&self.events);
         self.needs_wakeup.store(false, SeqCst);
         mem::swap(&mut queue.events, events);
-        (
-            queue.first_urgent_at.take(),
-            mem::take(&mut queue.queued_log_bytes),
-        )
+        (queue.first_urgent_at.take(), mem::take(&mut queue.queued_log_bytes))
     }
 
     /// For the service: reports that `event_count` events, corresponding to `handled_bytes` of log, have been
@@ -275,9 +272,7 @@ pub(in crate::runtime) async fn run<A: Algorithm>(
             channel.service_wakeups.cancel_wait();
             continue;
         }
-        let next_wake = runner
-            .next_wake()
-            .map(|deadline| runner.clock.instant_of(deadline));
+        let next_wake = runner.next_wake().map(|deadline| runner.clock.instant_of(deadline));
         wait_for_wakeup(&channel.service_wakeups, next_wake).await;
     }
 }
@@ -448,9 +443,7 @@ fn run_batch<A: Algorithm>(
         return false;
     }
     let event_count = events.len();
-    channel
-        .batch_started_ns
-        .store(now.as_nanos().max(1), SeqCst);
+    channel.batch_started_ns.store(now.as_nanos().max(1), SeqCst);
     // A batch of large commands may take seconds, while the group's writes may be waiting for this
     // node. Report progress after each event, so that the pump resumes reading as soon as there is
     // space.
@@ -473,25 +466,16 @@ fn run_batch<A: Algorithm>(
     runner.wake(now);
     channel.queue_requests(runner.requests());
     runner.deliver_responses();
-    channel
-        .open_call_count
-        .store(runner.open_call_count(), SeqCst);
+    channel.open_call_count.store(runner.open_call_count(), SeqCst);
     channel.batch_started_ns.store(0, SeqCst);
     if let Some(first_urgent_at) = first_urgent_at {
         runner.counters.apply_count.add(1);
-        runner
-            .counters
-            .apply_ns
-            .add_duration(runner.clock.now().since(first_urgent_at));
+        runner.counters.apply_ns.add_duration(runner.clock.now().since(first_urgent_at));
     }
     if event_count > 0 {
         let reported_event_count = started_event_count.get().saturating_sub(1);
         let unreported_bytes = batch_bytes - bytes_per_event * reported_event_count as u64;
-        channel.mark_handled(
-            event_count - reported_event_count,
-            unreported_bytes,
-            events_limit,
-        );
+        channel.mark_handled(event_count - reported_event_count, unreported_bytes, events_limit);
     }
     true
 }

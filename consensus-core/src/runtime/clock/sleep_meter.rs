@@ -61,18 +61,12 @@ mod tests {
         for millis_per_second in [999, 1001] {
             let mut meter = SleepMeter::default();
             for second in 0..=10_000 {
-                let total_sleep = meter.record(sample(
-                    second * 1000,
-                    second * millis_per_second,
-                    second * 1000,
-                ));
+                let total_sleep =
+                    meter.record(sample(second * 1000, second * millis_per_second, second * 1000));
                 assert_eq!(total_sleep, Duration::ZERO);
             }
-            let total_sleep = meter.record(sample(
-                10_000_000,
-                10_000 * millis_per_second + 3000,
-                10_000_000,
-            ));
+            let total_sleep =
+                meter.record(sample(10_000_000, 10_000 * millis_per_second + 3000, 10_000_000));
             assert_eq!(total_sleep, Duration::from_secs(3));
         }
     }

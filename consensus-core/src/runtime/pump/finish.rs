@@ -56,9 +56,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if let Some(release_before) = self.outbound.release_before.take() {
             invariants::check_release(release_before, self.gate.durable());
             self.housekeeping.rewrites.on_release(release_before);
-            self.record_writer
-                .disk
-                .release(self.record_writer.reports.group(), release_before);
+            self.record_writer.disk.release(self.record_writer.reports.group(), release_before);
         }
         self.update_counters();
     }
@@ -108,25 +106,20 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let (last_lsn, is_forced, records) = self.effects.take_records();
         let first_lsn = Lsn(last_lsn.0 + 1 - records.len() as u64);
         let is_persistent = self.record_writer.disk.keeps();
-        let (mut append, mut splices) = (
-            self.record_writer.begin_append(first_lsn),
-            Splices::default(),
-        );
+        let (mut append, mut splices) =
+            (self.record_writer.begin_append(first_lsn), Splices::default());
         self.counters.records.add(records.len() as u64);
         for record in records {
             if append.bytes.len() + splices.bytes() > APPEND_BYTES_MAX {
                 let next_append = self.record_writer.begin_append(append.last().next());
                 let full_append = mem::replace(&mut append, next_append);
-                self.record_writer
-                    .append(full_append, mem::take(&mut splices));
+                self.record_writer.append(full_append, mem::take(&mut splices));
             }
             if is_persistent {
                 record.encode_spliced(&mut append.bytes, &mut splices);
             }
             let end_offset = u32::try_from(append.bytes.len() + splices.bytes());
-            append
-                .ends
-                .push(end_offset.expect("a record is shorter than 2 GiB"));
+            append.ends.push(end_offset.expect("a record is shorter than 2 GiB"));
         }
         // Only the last append is forced. The earlier ones are written and synced no later than it.
         append.forced = is_forced;
@@ -135,9 +128,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             self.record_writer.in_flight.push_back((last_lsn, now));
         }
         self.record_writer.append(append, splices);
-        self.counters
-            .record_bytes
-            .set(self.record_writer.submitted_bytes);
+        self.counters.record_bytes.set(self.record_writer.submitted_bytes);
     }
 
     /// Passes the batch's events to the application. Returns whether there were any.
@@ -148,20 +139,14 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         match &mut self.service_placement {
             ServicePlacement::Inline(runner) => {
                 let is_sampled = !events.is_empty()
-                    && self
-                        .counters
-                        .batches
-                        .get()
-                        .is_multiple_of(BATCHES_PER_LATENCY_SAMPLE);
+                    && self.counters.batches.get().is_multiple_of(BATCHES_PER_LATENCY_SAMPLE);
                 let started_at = is_sampled.then(|| self.clock.now());
                 runner.handle_events(now, events, || false);
                 runner.deliver_responses();
                 self.requests.append(runner.requests());
                 if let Some(started_at) = started_at {
                     self.counters.apply_count.add(1);
-                    self.counters
-                        .apply_ns
-                        .add_duration(self.clock.now().since(started_at));
+                    self.counters.apply_ns.add_duration(self.clock.now().since(started_at));
                 }
             }
             ServicePlacement::OwnTask(channel, _) => {

@@ -41,10 +41,7 @@ fn each_group_is_notified_of_its_own_records_and_waits_for_no_other() {
     second_disk.append(append_of(2, 9, 1));
     assert_eq!((first_disk.backlog(), second_disk.backlog()), (110, 1));
     completion.durable(GroupId(1), Lsn(1));
-    assert_eq!(
-        (first_reports.durable(), second_reports.durable()),
-        (Lsn(1), Lsn::ZERO)
-    );
+    assert_eq!((first_reports.durable(), second_reports.durable()), (Lsn(1), Lsn::ZERO));
     assert_eq!((first_disk.backlog(), second_disk.backlog()), (10, 1));
     completion.durable(GroupId(1), Lsn(2));
     completion.durable(GroupId(2), Lsn(9));
@@ -106,11 +103,8 @@ fn records_written_after_a_replica_has_stopped_are_reported() {
     first_disk.append(append_of(1, 1, 100));
     completion.full(true);
     drop(first_disk);
-    let record = Recovered {
-        group: GroupId(2),
-        lsn: Lsn(3),
-        bytes: bytes::Bytes::from_static(b"7"),
-    };
+    let record =
+        Recovered { group: GroupId(2), lsn: Lsn(3), bytes: bytes::Bytes::from_static(b"7") };
     let records = [record.clone(), record];
     assert_eq!(disk.write_anew(GroupId(2), &records, Lsn(3)), Some(Lsn(5)));
     completion.durable(GroupId(2), Lsn(4));
@@ -130,9 +124,7 @@ fn a_group_without_records_resumes_when_the_backlog_shrinks() {
     let ((mut first_disk, _first_reports), (second_disk, second_reports)) =
         (disk.group(GroupId(1)), disk.group(GroupId(2)));
     // Fake the backlog instead of allocating it.
-    disk.inner
-        .total_backlog_bytes
-        .fetch_add(TOTAL_BACKLOG_BYTES_MAX, SeqCst);
+    disk.inner.total_backlog_bytes.fetch_add(TOTAL_BACKLOG_BYTES_MAX, SeqCst);
     first_disk.append(append_of(1, 1, 100));
     assert!(second_disk.backlog() > TOTAL_BACKLOG_BYTES_MAX);
     second_reports.wakeups().prepare_wait();

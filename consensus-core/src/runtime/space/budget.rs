@@ -99,8 +99,7 @@ struct Pause {
 impl BudgetState {
     fn remove(&mut self, group: GroupId) {
         if let Some(claim) = self.claims.remove(&group) {
-            self.claims_by_temporary_bytes
-                .remove(&(claim.temporary_bytes, group));
+            self.claims_by_temporary_bytes.remove(&(claim.temporary_bytes, group));
             self.total_claim.temporary_bytes -= claim.temporary_bytes;
             self.total_claim.permanent_bytes -= claim.permanent_bytes;
         }
@@ -109,22 +108,16 @@ impl BudgetState {
     fn insert(&mut self, group: GroupId, claim: Claim) {
         self.remove(group);
         self.claims.insert(group, claim);
-        self.claims_by_temporary_bytes
-            .insert((claim.temporary_bytes, group));
+        self.claims_by_temporary_bytes.insert((claim.temporary_bytes, group));
         self.total_claim.temporary_bytes += claim.temporary_bytes;
         self.total_claim.permanent_bytes += claim.permanent_bytes;
     }
 
     fn claimed_bytes(&self) -> u64 {
-        let largest_claim_bytes = self
-            .claims_by_temporary_bytes
-            .last()
-            .map_or(0, |(bytes, _)| *bytes);
+        let largest_claim_bytes =
+            self.claims_by_temporary_bytes.last().map_or(0, |(bytes, _)| *bytes);
         self.total_claim.permanent_bytes
-            + self
-                .total_claim
-                .temporary_bytes
-                .min(CONCURRENT_SNAPSHOTS_MAX * largest_claim_bytes)
+            + self.total_claim.temporary_bytes.min(CONCURRENT_SNAPSHOTS_MAX * largest_claim_bytes)
     }
 
     /// Begins or continues a pause. Returns for how long no compaction has made progress.
@@ -217,9 +210,7 @@ impl SpaceBudget {
             self.lift_limit(&mut state);
             return None;
         };
-        let needed_bytes = state
-            .claimed_bytes()
-            .saturating_sub(measurement.unfinished_bytes)
+        let needed_bytes = state.claimed_bytes().saturating_sub(measurement.unfinished_bytes)
             + MARGIN_SEGMENTS * log_usage.segment_bytes;
         let headroom_bytes =
             i64::try_from(measurement.free_bytes).unwrap_or(i64::MAX) - needed_bytes as i64;
@@ -246,12 +237,9 @@ impl SpaceBudget {
             );
         }
         // A command takes space twice: in the log, and in the next snapshot.
-        self.allowance_bytes
-            .store(headroom_bytes - headroom_bytes / 2, Relaxed);
-        self.is_limited.store(
-            headroom_bytes < AMPLE_HEADROOM_BYTES && !is_filled_externally,
-            Relaxed,
-        );
+        self.allowance_bytes.store(headroom_bytes - headroom_bytes / 2, Relaxed);
+        self.is_limited
+            .store(headroom_bytes < AMPLE_HEADROOM_BYTES && !is_filled_externally, Relaxed);
         Some(Balance {
             free_bytes: measurement.free_bytes,
             headroom_bytes,
@@ -314,19 +302,12 @@ mod tests {
     use bytes::Bytes;
     use tokio::time::advance;
 
-    const LOG_USAGE: LogUsage = LogUsage {
-        segment_bytes: 10,
-        allocated: 10,
-        deleted: 0,
-    };
+    const LOG_USAGE: LogUsage = LogUsage { segment_bytes: 10, allocated: 10, deleted: 0 };
 
     /// Updates a claim of 100 + 5 bytes, a second after the last update.
     async fn update(budget: &SpaceBudget, group: u32, free_bytes: u64) -> Balance {
         advance(MEASUREMENT_TTL).await;
-        let claim = Claim {
-            temporary_bytes: 100,
-            permanent_bytes: 5,
-        };
+        let claim = Claim { temporary_bytes: 100, permanent_bytes: 5 };
         let balance = budget.update(GroupId(group), Some(claim), LOG_USAGE, &|| Some(free_bytes));
         balance.expect("the free space is known")
     }
@@ -365,9 +346,6 @@ mod tests {
             update(&budget, group, 2_000).await;
         }
         let needed_bytes = 8 * 100 + 100 * 5 + 20;
-        assert_eq!(
-            update(&budget, 0, 2_000).await.headroom_bytes,
-            2_000 - needed_bytes
-        );
+        assert_eq!(update(&budget, 0, 2_000).await.headroom_bytes, 2_000 - needed_bytes);
     }
 }

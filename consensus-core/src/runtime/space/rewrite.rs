@@ -50,10 +50,7 @@ impl RewriteSchedule {
         // Neither a copy nor its original is copied again, so a pass leaves the headroom unchanged.
         let uncopied_bytes =
             (log_usage.length() + backlog_bytes).saturating_sub(2 * self.duplicate_bytes);
-        Claim {
-            temporary_bytes: 0,
-            permanent_bytes: uncopied_bytes + backlog_bytes,
-        }
+        Claim { temporary_bytes: 0, permanent_bytes: uncopied_bytes + backlog_bytes }
     }
 
     /// Like [`claim`](Self::claim), for a participant in atomic commit. Its resource may log a
@@ -77,12 +74,9 @@ impl RewriteSchedule {
         balance: Balance,
         is_retry: bool,
     ) {
-        let growth_bytes = log_usage
-            .allocated
-            .saturating_sub(self.compacted_bytes.max(log_usage.deleted));
-        let threshold_bytes = log_usage
-            .segment_bytes
-            .max(balance.headroom_bytes.max(0) as u64);
+        let growth_bytes =
+            log_usage.allocated.saturating_sub(self.compacted_bytes.max(log_usage.deleted));
+        let threshold_bytes = log_usage.segment_bytes.max(balance.headroom_bytes.max(0) as u64);
         if (is_retry || growth_bytes > threshold_bytes)
             && last_lsn > self.compacted_lsn
             && self.pass.is_none()
@@ -96,10 +90,7 @@ impl RewriteSchedule {
 
     fn begin(&mut self, before_lsn: Lsn) {
         self.copied_bytes = 0;
-        self.pass = Some(RewritePass {
-            before_lsn,
-            is_written: false,
-        });
+        self.pass = Some(RewritePass { before_lsn, is_written: false });
     }
 
     /// The LSN to reclaim now, given the disk's `reclaim_request`. A pass keeps its LSN to the end, because
@@ -113,9 +104,7 @@ impl RewriteSchedule {
         {
             self.begin(before_lsn);
         }
-        self.pass
-            .filter(|pass| !pass.is_written)
-            .map(|pass| pass.before_lsn)
+        self.pass.filter(|pass| !pass.is_written).map(|pass| pass.before_lsn)
     }
 
     /// Accounts for the copies that one step has written, and for the protocol's `release_before`.
@@ -154,10 +143,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     /// Runs one step of the current pass, or of the pass that the disk asks for in `reclaim_request`.
     pub(in crate::runtime) fn continue_rewrite(&mut self, now: Time, reclaim_request: Option<Lsn>) {
         let last_lsn = self.effects.last();
-        let Some(before_lsn) = self
-            .housekeeping
-            .rewrites
-            .next_step(reclaim_request, last_lsn)
+        let Some(before_lsn) = self.housekeeping.rewrites.next_step(reclaim_request, last_lsn)
         else {
             return;
         };
@@ -190,11 +176,8 @@ mod tests {
         allocated_bytes: u64,
         deleted_bytes: u64,
     ) -> (i64, Option<Lsn>) {
-        let log_usage = LogUsage {
-            segment_bytes: 10,
-            allocated: allocated_bytes,
-            deleted: deleted_bytes,
-        };
+        let log_usage =
+            LogUsage { segment_bytes: 10, allocated: allocated_bytes, deleted: deleted_bytes };
         let free_bytes = VOLUME_BYTES - log_usage.length();
         let headroom_bytes =
             free_bytes as i64 - schedule.claim(log_usage, 0).permanent_bytes as i64;
@@ -207,10 +190,7 @@ mod tests {
             group_count: 1,
         };
         schedule.begin_if_due(Lsn(allocated_bytes), log_usage, balance, balance.is_paused);
-        (
-            headroom_bytes,
-            schedule.next_step(None, Lsn(allocated_bytes)),
-        )
+        (headroom_bytes, schedule.next_step(None, Lsn(allocated_bytes)))
     }
 
     #[test]
@@ -242,10 +222,7 @@ mod tests {
         schedule.on_step(300, 300, Some(Lsn(401)));
         schedule.on_release(Lsn(401));
         assert_eq!(check_headroom(&mut schedule, 1_200, 400).1, None);
-        assert_eq!(
-            check_headroom(&mut schedule, 1_200, 600).1,
-            Some(Lsn(1_201))
-        );
+        assert_eq!(check_headroom(&mut schedule, 1_200, 600).1, Some(Lsn(1_201)));
     }
 
     #[test]

@@ -67,39 +67,19 @@ impl SnapshotKeeper for CountingStore {
 }
 
 async fn assert_no_snapshot_after_partial_apply(placement: Placement) {
-    let options = Options {
-        placement,
-        ..Options::default()
-    };
+    let options = Options { placement, ..Options::default() };
     let parts = crate::runtime::parts::<Toy>(1, &Blocker::default(), &options);
-    let (store, reports) = (
-        Arc::new(CountingStore::default()),
-        SnapshotReports::default(),
-    );
-    let service = PanickingService {
-        reports: reports.clone(),
-        is_applying: false,
-    };
-    let snapshots = Snapshots {
-        keeper: store.clone(),
-        reports,
-    };
+    let (store, reports) = (Arc::new(CountingStore::default()), SnapshotReports::default());
+    let service = PanickingService { reports: reports.clone(), is_applying: false };
+    let snapshots = Snapshots { keeper: store.clone(), reports };
     let parts = parts.into_iter().next().expect("one node");
-    let mut node = start_on(
-        parts,
-        Box::new(service),
-        Some(snapshots),
-        &Default::default(),
-    )
-    .expect("starts");
+    let mut node =
+        start_on(parts, Box::new(service), Some(snapshots), &Default::default()).expect("starts");
     assert_eq!(call(&node, "a").await, Answer::Unknown);
     let error = node.wait().await.expect_err("the state is not what it was");
     assert!(matches!(error, NodeError::Apply { .. }), "{error}");
     let error_message = error.to_string();
-    assert!(
-        error_message.contains("if that is a full or failing disk"),
-        "{error_message}"
-    );
+    assert!(error_message.contains("if that is a full or failing disk"), "{error_message}");
     assert_eq!(store.0.load(SeqCst), 0);
 }
 

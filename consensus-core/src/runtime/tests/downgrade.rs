@@ -44,17 +44,12 @@ async fn the_disk_forbids_downgrade_only_if_the_service_does() {
         parts.disk = Box::new(DowngradeFlagDisk(Arc::clone(&is_downgrade_forbidden)));
         let node = start_on(
             parts,
-            Box::new(DowngradeFlagService {
-                forbids_downgrade: service_forbids_downgrade,
-            }),
+            Box::new(DowngradeFlagService { forbids_downgrade: service_forbids_downgrade }),
             None,
             &Default::default(),
         )
         .expect("starts");
-        assert_eq!(
-            is_downgrade_forbidden.load(SeqCst),
-            service_forbids_downgrade
-        );
+        assert_eq!(is_downgrade_forbidden.load(SeqCst), service_forbids_downgrade);
         drop(node);
     }
 }

@@ -17,11 +17,7 @@ impl ManualDiskHandle {
     }
 
     fn batch_count(&self) -> usize {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .0
-            .len()
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).0.len()
     }
 
     fn set_backlog(&self, bytes: usize) {
@@ -80,11 +76,7 @@ struct Fixture {
 fn node_parts(
     recovered: Vec<Recovered>,
     options: Options,
-) -> (
-    NodeParts<Toy, RecordingTransport>,
-    ManualDiskHandle,
-    RecordingTransport,
-) {
+) -> (NodeParts<Toy, RecordingTransport>, ManualDiskHandle, RecordingTransport) {
     let reports = Reports::new(GroupId(0));
     let (disk, transport) = (ManualDiskHandle::default(), RecordingTransport::default());
     let parts = NodeParts {
@@ -124,12 +116,7 @@ fn start_from_parts(
 ) -> Fixture {
     let completion = Box::new(parts.reports.completion());
     let node = start(parts).expect("starts");
-    Fixture {
-        node,
-        disk,
-        transport,
-        completion,
-    }
+    Fixture { node, disk, transport, completion }
 }
 
 /// Lets the node handle all pending inputs.
@@ -140,10 +127,7 @@ async fn run_until_idle() {
 }
 
 async fn receive(inbox: &Inbox<Message>, message: Message) {
-    inbox
-        .receive(NodeId(2), message, 10)
-        .await
-        .expect("the node runs");
+    inbox.receive(NodeId(2), message, 10).await.expect("the node runs");
 }
 
 #[tokio::test(start_paused = true)]
@@ -205,10 +189,7 @@ async fn messages_are_sent_before_the_local_disk_is_woken() {
     run_until_idle().await;
     let _reply = call(&fixture.node, "a");
     sender_wakeup.notified().await;
-    assert_eq!(
-        (fixture.transport.take().len(), fixture.disk.record_count()),
-        (2, 0)
-    );
+    assert_eq!((fixture.transport.take().len(), fixture.disk.record_count()), (2, 0));
     run_until_idle().await;
     assert_eq!(fixture.disk.record_count(), 1);
 }
@@ -234,30 +215,17 @@ async fn a_response_is_sent_before_messages_that_are_not_urgent() {
 
 #[tokio::test(start_paused = true)]
 async fn a_polling_node_notices_its_disk_its_timers_and_shutdown() {
-    let options = Options {
-        idle_poll: Duration::from_secs(3600),
-        ..Options::default()
-    };
+    let options = Options { idle_poll: Duration::from_secs(3600), ..Options::default() };
     let fixture = start_with_sender_task(&Arc::default(), options);
     let reply = call(&fixture.node, "a");
     run_until_idle().await;
-    assert_eq!(
-        (fixture.transport.take().len(), fixture.disk.record_count()),
-        (2, 1)
-    );
+    assert_eq!((fixture.transport.take().len(), fixture.disk.record_count()), (2, 1));
     receive(fixture.node.inbox(), Message::Store { number: 7 }).await;
     run_until_idle().await;
-    assert_eq!(
-        (fixture.transport.take().len(), fixture.disk.record_count()),
-        (0, 2)
-    );
+    assert_eq!((fixture.transport.take().len(), fixture.disk.record_count()), (0, 2));
     fixture.completion.durable(GroupId(0), Lsn(2));
     run_until_idle().await;
-    assert_eq!(
-        fixture.transport.take().len(),
-        1,
-        "the response that waited for the disk"
-    );
+    assert_eq!(fixture.transport.take().len(), 1, "the response that waited for the disk");
     tokio::time::advance(Duration::from_millis(50)).await;
     run_until_idle().await;
     assert_eq!(fixture.transport.take().len(), 2, "asks again");
@@ -294,10 +262,7 @@ async fn the_commit_delay_batches_several_clients_but_never_delays_a_single_clie
     run_until_idle().await;
     assert_eq!(fixture.disk.batch_count(), 4, "no caller is waiting");
     call(1).await;
-    assert_eq!(
-        (fixture.disk.batch_count(), fixture.disk.record_count()),
-        (5, 7)
-    );
+    assert_eq!((fixture.disk.batch_count(), fixture.disk.record_count()), (5, 7));
 }
 
 /// Found by whole-node seeds: the pump spun until the disk had caught up.
@@ -308,19 +273,13 @@ async fn a_commit_delay_that_ends_under_backpressure_does_not_keep_the_node_busy
     let handle = fixture.node.handle();
     let _first_reply = handle.call(ClientId(1), Sequence(0), body("a"));
     run_until_idle().await;
-    fixture
-        .disk
-        .set_backlog(Options::default().disk_backlog + 1);
+    fixture.disk.set_backlog(Options::default().disk_backlog + 1);
     let _second_reply = handle.call(ClientId(2), Sequence(0), body("b"));
     tokio::time::advance(Duration::from_millis(6)).await;
     run_until_idle().await;
     let batch_count_before = fixture.node.counts().batches;
     run_until_idle().await;
-    assert_eq!(
-        fixture.node.counts().batches,
-        batch_count_before,
-        "the node sleeps"
-    );
+    assert_eq!(fixture.node.counts().batches, batch_count_before, "the node sleeps");
     assert_eq!(fixture.disk.record_count(), 1);
     fixture.disk.set_backlog(0);
     fixture.completion.durable(GroupId(0), Lsn(1));
@@ -338,11 +297,7 @@ async fn operators_see_how_long_the_disk_hangs_and_how_many_calls_the_service_re
         run_until_idle().await;
     }
     let disk_wait_time = || Duration::from_nanos(fixture.node.watch().counts().disk_waiting_ns);
-    assert!(
-        disk_wait_time() >= Duration::from_secs(2),
-        "{:?}",
-        disk_wait_time()
-    );
+    assert!(disk_wait_time() >= Duration::from_secs(2), "{:?}", disk_wait_time());
     fixture.completion.durable(GroupId(0), Lsn(1));
     tokio::time::advance(Duration::from_secs(1)).await;
     run_until_idle().await;
@@ -358,11 +313,7 @@ async fn a_failed_disk_stops_the_node_and_nothing_more_is_sent() {
     receive(fixture.node.inbox(), Message::Store { number: 7 }).await;
     let open_call = call(&fixture.node, "open");
     run_until_idle().await;
-    assert_eq!(
-        fixture.transport.take().len(),
-        2,
-        "messages that need no sync were sent"
-    );
+    assert_eq!(fixture.transport.take().len(), 2, "messages that need no sync were sent");
     let failure = DiskFailure::Broken {
         operation: "fdatasync",
         file: "segment".into(),
@@ -374,10 +325,7 @@ async fn a_failed_disk_stops_the_node_and_nothing_more_is_sent() {
     assert_eq!(error.to_string(), failure.to_string());
     assert_eq!(fixture.transport.take(), vec![]);
     assert_eq!(open_call.await, Answer::Unknown);
-    let late_delivery = fixture
-        .node
-        .inbox()
-        .receive(NodeId(2), Message::Stored { number: 1 }, 1);
+    let late_delivery = fixture.node.inbox().receive(NodeId(2), Message::Stored { number: 1 }, 1);
     assert!(late_delivery.await.is_err());
     let second_error = fixture.node.shutdown().await.expect_err("it had failed");
     assert_eq!(second_error.to_string(), failure.to_string());
@@ -398,13 +346,7 @@ async fn a_full_disk_rejects_calls_until_there_is_room() {
     run_until_idle().await;
     fixture.completion.durable(GroupId(0), Lsn(1));
     run_until_idle().await;
-    receive(
-        fixture.node.inbox(),
-        Message::Stored {
-            number: 1 << 48 | 1 << 32 | 1,
-        },
-    )
-    .await;
+    receive(fixture.node.inbox(), Message::Stored { number: 1 << 48 | 1 << 32 | 1 }).await;
     assert_eq!(reply.await, Answer::Done(body("a")));
 }
 
@@ -417,11 +359,7 @@ async fn a_full_disk_stops_neither_reads_nor_a_transfer_of_leadership() {
         fixture.disk.set_backlog(1 << 40);
         fixture.completion.full(true);
         let read_response = call(&fixture.node, "busy").await;
-        assert_eq!(
-            read_response,
-            Answer::Refused(Refusal::Busy),
-            "by the service"
-        );
+        assert_eq!(read_response, Answer::Refused(Refusal::Busy), "by the service");
         let manage = async |request| fixture.node.handle().manage(request).await;
         let transfer_response = manage(Manage::Transfer(None)).await;
         assert_eq!(transfer_response, Answer::Refused(Refusal::Unmanaged));
@@ -435,47 +373,31 @@ async fn a_full_disk_stops_neither_reads_nor_a_transfer_of_leadership() {
 #[tokio::test(start_paused = true)]
 async fn an_operator_request_is_accepted_while_calls_are_rejected_as_busy() {
     for options in [Options::default(), separate_task_options()] {
-        let fixture = start_fixture(Options {
-            calls_queued: 1,
-            calls_open: 1,
-            ..options
-        });
+        let fixture = start_fixture(Options { calls_queued: 1, calls_open: 1, ..options });
         let request_transfer = || fixture.node.handle().manage(Manage::Transfer(None));
         // Nothing runs before the first await: the queue is full.
         let (_open_call, transfer_reply) = (call(&fixture.node, "a"), request_transfer());
         assert_eq!(transfer_reply.await, Answer::Refused(Refusal::Unmanaged));
         let call_response = call(&fixture.node, "b").await;
         assert_eq!(call_response, Answer::Refused(Refusal::Busy), "one is open");
-        assert_eq!(
-            request_transfer().await,
-            Answer::Refused(Refusal::Unmanaged)
-        );
+        assert_eq!(request_transfer().await, Answer::Refused(Refusal::Unmanaged));
     }
 }
 
 /// An operator's request overtakes most queued calls.
 #[tokio::test(start_paused = true)]
 async fn an_operators_request_waits_for_few_calls() {
-    let fixture = start_fixture(Options {
-        batch: 100,
-        ..Options::default()
-    });
+    let fixture = start_fixture(Options { batch: 100, ..Options::default() });
     let _open_calls: Vec<_> = (0..1000).map(|_| call(&fixture.node, "a")).collect();
     let transfer_response = fixture.node.handle().manage(Manage::Transfer(None)).await;
     assert_eq!(transfer_response, Answer::Refused(Refusal::Unmanaged));
     let handled_call_count = fixture.node.counts().calls;
-    assert!(
-        handled_call_count < 1000,
-        "{handled_call_count} went before it"
-    );
+    assert!(handled_call_count < 1000, "{handled_call_count} went before it");
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_unlimited_disk_backlog_causes_no_backpressure() {
-    let fixture = start_fixture(Options {
-        disk_backlog: usize::MAX,
-        ..Options::default()
-    });
+    let fixture = start_fixture(Options { disk_backlog: usize::MAX, ..Options::default() });
     fixture.disk.set_backlog(1 << 40);
     receive(fixture.node.inbox(), Message::Store { number: 7 }).await;
     run_until_idle().await;
@@ -484,27 +406,14 @@ async fn an_unlimited_disk_backlog_causes_no_backpressure() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_disk_holds_back_the_log_but_not_urgent_messages() {
-    let fixture = start_fixture(Options {
-        disk_backlog: 100,
-        ..Options::default()
-    });
+    let fixture = start_fixture(Options { disk_backlog: 100, ..Options::default() });
     let reply = call(&fixture.node, "a");
     run_until_idle().await;
     fixture.completion.durable(GroupId(0), Lsn(1));
     fixture.disk.set_backlog(150);
     receive(fixture.node.inbox(), Message::Store { number: 7 }).await;
-    receive(
-        fixture.node.inbox(),
-        Message::Stored {
-            number: 1 << 48 | 1 << 32 | 1,
-        },
-    )
-    .await;
-    assert_eq!(
-        reply.await,
-        Answer::Done(body("a")),
-        "control messages flow"
-    );
+    receive(fixture.node.inbox(), Message::Stored { number: 1 << 48 | 1 << 32 | 1 }).await;
+    assert_eq!(reply.await, Answer::Done(body("a")), "control messages flow");
     assert_eq!(fixture.disk.record_count(), 1, "log messages wait");
     // The disk sends a report whenever it makes progress.
     fixture.disk.set_backlog(0);
@@ -515,11 +424,8 @@ async fn a_slow_disk_holds_back_the_log_but_not_urgent_messages() {
 
 #[tokio::test(start_paused = true)]
 async fn a_sender_waits_while_the_inbox_is_full() {
-    let fixture = start_fixture(Options {
-        inbox_messages: 1,
-        inbox_bytes: 10,
-        ..Options::default()
-    });
+    let fixture =
+        start_fixture(Options { inbox_messages: 1, inbox_bytes: 10, ..Options::default() });
     let inbox = fixture.node.inbox().clone();
     receive(&inbox, Message::Store { number: 1 }).await;
     let mut second_delivery = Box::pin(receive(&inbox, Message::Store { number: 2 }));
@@ -558,10 +464,7 @@ async fn a_leader_is_reported_when_it_changes_and_not_with_each_status() {
         let previous_status_at = watch.status().at;
         receive(fixture.node.inbox(), Message::Store { number: message_id }).await;
         tokio::time::sleep(Duration::from_millis(200)).await;
-        assert!(
-            watch.status().at > previous_status_at,
-            "a status was published"
-        );
+        assert!(watch.status().at > previous_status_at, "a status was published");
     }
     assert_eq!(leader_watch.has_changed().ok(), Some(false));
 }
@@ -569,19 +472,13 @@ async fn a_leader_is_reported_when_it_changes_and_not_with_each_status() {
 fn recovered_record(lsn: u64, message_id: u64) -> Recovered {
     let mut bytes = Vec::new();
     Record::Stored { number: message_id }.encode(&mut bytes);
-    Recovered {
-        group: GroupId(0),
-        lsn: Lsn(lsn),
-        bytes: bytes.into(),
-    }
+    Recovered { group: GroupId(0), lsn: Lsn(lsn), bytes: bytes.into() }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_restarted_node_continues_after_its_last_record() {
-    let (parts, disk, _) = node_parts(
-        vec![recovered_record(4, 1), recovered_record(5, 2)],
-        Options::default(),
-    );
+    let (parts, disk, _) =
+        node_parts(vec![recovered_record(4, 1), recovered_record(5, 2)], Options::default());
     let completion = parts.reports.completion();
     let node = start(parts).expect("starts");
     let reply = call(&node, "a");
@@ -592,25 +489,15 @@ async fn a_restarted_node_continues_after_its_last_record() {
     }
     completion.durable(GroupId(0), Lsn(6));
     run_until_idle().await;
-    receive(
-        node.inbox(),
-        Message::Stored {
-            number: 1 << 48 | 1 << 32 | 1,
-        },
-    )
-    .await;
+    receive(node.inbox(), Message::Stored { number: 1 << 48 | 1 << 32 | 1 }).await;
     assert_eq!(reply.await, Answer::Done(body("a")));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_log_with_a_gap_or_of_another_protocol_is_rejected() {
-    let (parts_with_gap, ..) = node_parts(
-        vec![recovered_record(4, 1), recovered_record(6, 2)],
-        Options::default(),
-    );
-    let error = start(parts_with_gap)
-        .map(drop)
-        .expect_err("a record is missing");
+    let (parts_with_gap, ..) =
+        node_parts(vec![recovered_record(4, 1), recovered_record(6, 2)], Options::default());
+    let error = start(parts_with_gap).map(drop).expect_err("a record is missing");
     assert!(error.to_string().starts_with("record 6 "), "{error}");
     let mut foreign_record = recovered_record(4, 1);
     foreign_record.bytes = body("not a record");

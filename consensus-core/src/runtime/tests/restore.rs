@@ -55,18 +55,11 @@ async fn the_network_knows_the_members_before_a_state_is_restored() {
     let options = Options::default();
     let parts = crate::runtime::parts::<Toy>(1, &Blocker::default(), &options);
     let store = Arc::new(ObservingStore::default());
-    let snapshots = Snapshots {
-        keeper: store.clone(),
-        reports: SnapshotReports::default(),
-    };
+    let snapshots = Snapshots { keeper: store.clone(), reports: SnapshotReports::default() };
     let parts = parts.into_iter().next().expect("one node");
-    let mut node = start_on(
-        parts,
-        Box::new(RestoringService),
-        Some(snapshots),
-        &Default::default(),
-    )
-    .expect("starts");
+    let mut node =
+        start_on(parts, Box::new(RestoringService), Some(snapshots), &Default::default())
+            .expect("starts");
     assert!(store.0.set(node.group()).is_ok());
     assert_eq!(call(&node, "a").await, Answer::Unknown);
     let error = node.wait().await.expect_err("nothing is restored");

@@ -20,10 +20,7 @@ use tokio::sync::watch;
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Like two nodes in one process on a machine with two CPUs.
-#[expect(
-    clippy::await_holding_lock,
-    reason = "the services must block meanwhile"
-)]
+#[expect(clippy::await_holding_lock, reason = "the services must block meanwhile")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn services_that_block_leave_a_thread_to_other_tasks() {
     let blocker = Blocker::default();
@@ -55,8 +52,7 @@ struct BlockingService {
 impl Service<Toy> for BlockingService {
     fn call(&mut self, now: Time, call: Call, out: &mut Outbox<Toy>) {
         // The next command has been committed meanwhile.
-        self.channel
-            .queue_events(now, 0, &mut vec![call.id], usize::MAX);
+        self.channel.queue_events(now, 0, &mut vec![call.id], usize::MAX);
         out.answer(call.id, Answer::Done(call.body));
     }
 
@@ -81,11 +77,8 @@ async fn a_caller_has_its_response_while_the_next_command_takes_long() {
     let channel = Arc::new(ServiceChannel::new(Arc::default(), wakeups));
     let (response_seen_tx, response_seen_rx) = mpsc::channel();
     let (outcome_tx, outcome_rx) = mpsc::channel();
-    let service: Box<dyn Service<Toy> + Send> = Box::new(BlockingService {
-        channel: Arc::clone(&channel),
-        response_seen_rx,
-        outcome_tx,
-    });
+    let service: Box<dyn Service<Toy> + Send> =
+        Box::new(BlockingService { channel: Arc::clone(&channel), response_seen_rx, outcome_tx });
     let (membership_tx, _) = watch::channel(None);
     let runner = ServiceRunner::new(
         (service, None),

@@ -53,11 +53,7 @@ impl Cache {
     }
 
     pub(super) fn lookup(&self, key: &Key) -> Lookup<'_> {
-        match self
-            .positions
-            .get(key)
-            .map(|position| &self.entries[position].newest_value)
-        {
+        match self.positions.get(key).map(|position| &self.entries[position].newest_value) {
             Some(Some((version, value))) => Lookup::Known(*version, value),
             None if !self.may_have_been_evicted(key) => Lookup::New,
             Some(None) | None => Lookup::Forgotten,
@@ -94,10 +90,7 @@ impl Cache {
         let position = self.positions.get(key);
         let position = position.unwrap_or_else(|| self.insert(key));
         let newest_value = &mut self.entries[position].newest_value;
-        if newest_value
-            .as_ref()
-            .is_none_or(|(cached_version, _)| *cached_version < version)
-        {
+        if newest_value.as_ref().is_none_or(|(cached_version, _)| *cached_version < version) {
             *newest_value = Some((version, make_value()));
             self.move_to_newest(position);
         }
@@ -141,11 +134,7 @@ impl Cache {
     }
 
     fn move_to_newest(&mut self, position: usize) {
-        let CacheEntry {
-            older_position,
-            newer_position,
-            ..
-        } = self.entries[position];
+        let CacheEntry { older_position, newer_position, .. } = self.entries[position];
         self.link(older_position, newer_position);
         self.link(self.entries[SENTINEL].older_position, position);
         self.link(position, SENTINEL);
@@ -158,9 +147,7 @@ impl Cache {
 
     fn may_have_been_evicted(&self, key: &Key) -> bool {
         let (word_index, bit_mask) = self.filter_bit(key);
-        self.evicted_filter
-            .get(word_index)
-            .is_some_and(|word| word & bit_mask != 0)
+        self.evicted_filter.get(word_index).is_some_and(|word| word & bit_mask != 0)
     }
 
     /// Uses FNV-1a, which unlike the map's hash is the same on every machine, so seeds replay.
@@ -168,10 +155,7 @@ impl Cache {
         let hash = key.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
             (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
         });
-        (
-            (hash / 64 % self.keys_max as u64) as usize,
-            1 << (hash % 64),
-        )
+        ((hash / 64 % self.keys_max as u64) as usize, 1 << (hash % 64))
     }
 }
 
@@ -192,11 +176,7 @@ mod tests {
         assert!(source_buffer.is_unique());
         update(&"second".into(), 1, &source_buffer);
         assert_eq!(update(&"third".into(), 1, &source_buffer), 2);
-        assert_eq!(
-            cache.version(&source_buffer.slice(..8)),
-            None,
-            "the oldest one"
-        );
+        assert_eq!(cache.version(&source_buffer.slice(..8)), None, "the oldest one");
         assert_eq!(cache.entries.len(), 1 + 2);
     }
 
@@ -212,9 +192,6 @@ mod tests {
         }
         let is_forgotten =
             |key: &'static str| matches!(cache.lookup(&key.into()), Lookup::Forgotten);
-        assert_eq!(
-            ["a", "b", "c", "d", "e"].map(is_forgotten),
-            [true, true, false, false, false]
-        );
+        assert_eq!(["a", "b", "c", "d", "e"].map(is_forgotten), [true, true, false, false, false]);
     }
 }

@@ -23,10 +23,7 @@ impl Field for Identity {
         self.sequence.put(out);
     }
     fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(Self {
-            client: Field::take(input)?,
-            sequence: Field::take(input)?,
-        })
+        Ok(Self { client: Field::take(input)?, sequence: Field::take(input)? })
     }
 }
 
@@ -103,24 +100,14 @@ impl Envelope {
             complete_since = complete_since.max(earlier_writes[history_len].0.next());
             earlier_writes.truncate(history_len);
         }
-        Self::Write {
-            node,
-            identity,
-            value,
-            earlier: earlier_writes,
-            since: complete_since,
-        }
+        Self::Write { node, identity, value, earlier: earlier_writes, since: complete_since }
     }
 
     /// Encodes the envelope into a buffer that need not grow.
     pub(super) fn to_bytes(&self) -> Bytes {
         /// An upper bound for a node, an identity, a version and two lengths.
         const WRITE_METADATA_BYTES_MAX: usize = 64;
-        let Self::Write {
-            value,
-            earlier: earlier_writes,
-            ..
-        } = self;
+        let Self::Write { value, earlier: earlier_writes, .. } = self;
         let mut bytes =
             Vec::with_capacity(value.len() + WRITE_METADATA_BYTES_MAX * (1 + earlier_writes.len()));
         self.encode(&mut bytes);
@@ -184,18 +171,18 @@ impl Envelope {
             Some(Self::Write { node, identity, .. }) if version == proposed_version => {
                 outcome_for(node, identity)
             }
-            Some(Self::Write {
-                earlier: earlier_writes,
-                since: complete_since,
-                ..
-            }) if version > proposed_version => match earlier_writes
-                .iter()
-                .find(|(earlier_version, _)| *earlier_version == proposed_version)
+            Some(Self::Write { earlier: earlier_writes, since: complete_since, .. })
+                if version > proposed_version =>
             {
-                Some((_, (node, identity))) => outcome_for(*node, *identity),
-                None if proposed_version >= complete_since => ProposalOutcome::NotChosen,
-                None => ProposalOutcome::Unknown,
-            },
+                match earlier_writes
+                    .iter()
+                    .find(|(earlier_version, _)| *earlier_version == proposed_version)
+                {
+                    Some((_, (node, identity))) => outcome_for(*node, *identity),
+                    None if proposed_version >= complete_since => ProposalOutcome::NotChosen,
+                    None => ProposalOutcome::Unknown,
+                }
+            }
             None if version == proposed_version => ProposalOutcome::NotChosen,
             _ => ProposalOutcome::Unknown,
         }

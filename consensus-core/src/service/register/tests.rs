@@ -72,11 +72,7 @@ fn put(value: &'static str) -> Operation {
 fn compare_and_set(expected_version: u64, value: &'static str) -> Operation {
     let (key, value) = (KEY, value.into());
     let expected_version = Version(expected_version);
-    Operation::CompareAndSet {
-        key,
-        expected: expected_version,
-        value,
-    }
+    Operation::CompareAndSet { key, expected: expected_version, value }
 }
 
 impl Fixture {
@@ -112,11 +108,7 @@ impl Fixture {
 
     fn expect_proposal(&mut self) -> (Token, u64, Bytes) {
         match self.take_request() {
-            Request::Propose {
-                token,
-                instance,
-                value,
-            } => (token, instance.version.0, value),
+            Request::Propose { token, instance, value } => (token, instance.version.0, value),
             other => panic!("{other:?}"),
         }
     }
@@ -131,11 +123,7 @@ impl Fixture {
     }
 
     fn deliver_chosen(&mut self, token: Option<Token>, version: u64, value: &Bytes) {
-        self.deliver(Event::Chosen {
-            token,
-            instance: instance_at(version),
-            value: value.clone(),
-        });
+        self.deliver(Event::Chosen { token, instance: instance_at(version), value: value.clone() });
     }
 
     fn deliver_superseded(&mut self, token: Token, version: u64, was_offered: bool) {
@@ -162,32 +150,21 @@ impl Fixture {
 }
 
 fn instance_at(version: u64) -> Instance {
-    Instance {
-        key: KEY,
-        version: Version(version),
-    }
+    Instance { key: KEY, version: Version(version) }
 }
 
 fn written_outcome(version: u64) -> Outcome {
-    Outcome::Written {
-        position: version,
-        version: Version(version),
-    }
+    Outcome::Written { position: version, version: Version(version) }
 }
 
 fn mismatch_outcome(version: u64) -> Outcome {
-    Outcome::Mismatch {
-        position: version,
-        version: Version(version),
-    }
+    Outcome::Mismatch { position: version, version: Version(version) }
 }
 
 /// The value that another node's service would propose for `version` after `previous_value`.
 fn rival_proposal(node: u16, version: u64, previous_value: Option<&Bytes>) -> Bytes {
-    let identity = Identity {
-        client: ClientId(u128::from(node) << 64),
-        sequence: Sequence(version),
-    };
+    let identity =
+        Identity { client: ClientId(u128::from(node) << 64), sequence: Sequence(version) };
     let previous_version = Version(version - 1);
     let value = alloc::format!("{node} at {version}").into();
     let history_len = Limits::default().history;
@@ -297,20 +274,11 @@ fn a_superseded_write_ignores_another_nodes_write_with_the_same_identity() {
     fixture.call(&put("mine"));
     let (token, ..) = fixture.expect_proposal();
     fixture.deliver_superseded(token, 1, true);
-    let identity = Identity {
-        client: ClientId(1),
-        sequence: Sequence(1),
-    };
+    let identity = Identity { client: ClientId(1), sequence: Sequence(1) };
     let history_len = Limits::default().history;
     let node = NodeId(2);
-    let rival_value = Envelope::for_write_after(
-        Version(0),
-        None,
-        node,
-        identity,
-        "other".into(),
-        history_len,
-    );
+    let rival_value =
+        Envelope::for_write_after(Version(0), None, node, identity, "other".into(), history_len);
     let read_token = fixture.expect_read();
     fixture.complete_read(read_token, 1, &kv::encode(&rival_value));
     assert_eq!(fixture.expect_proposal().1, 2);
@@ -362,11 +330,7 @@ fn calls_on_one_key_run_in_order_and_gets_share_a_read() {
     fixture.complete_read(shared_read_token, 0, &Bytes::new());
     let completed_calls: Vec<CallId> = fixture.out.answers.drain(..).map(|(id, _)| id).collect();
     assert_eq!(completed_calls, queued_get_ids);
-    assert_eq!(
-        fixture.expect_proposal().1,
-        1,
-        "the put follows, from what the read found"
-    );
+    assert_eq!(fixture.expect_proposal().1, 1, "the put follows, from what the read found");
 }
 
 #[test]
@@ -375,11 +339,8 @@ fn a_get_returns_the_clients_value() {
     fixture.call(&Operation::Get { key: KEY });
     let read_token = fixture.expect_read();
     fixture.complete_read(read_token, 2, &rival_proposal(2, 2, None));
-    let expected_outcome = Outcome::Value {
-        position: 2,
-        version: Version(2),
-        value: "2 at 2".into(),
-    };
+    let expected_outcome =
+        Outcome::Value { position: 2, version: Version(2), value: "2 at 2".into() };
     assert_eq!(fixture.take_outcome(), expected_outcome);
 }
 
@@ -389,42 +350,22 @@ fn an_abandoned_call_is_cancelled_and_the_next_one_starts() {
     let first_call = fixture.call(&put("x"));
     let (token, ..) = fixture.expect_proposal();
     let second_call = fixture.call(&put("y"));
-    Service::abandon(
-        &mut fixture.service,
-        Time::ZERO,
-        first_call,
-        &mut fixture.out,
-    );
+    Service::abandon(&mut fixture.service, Time::ZERO, first_call, &mut fixture.out);
     assert_eq!(fixture.out.requests.remove(0), Request::Cancel { token });
     let (next_token, ..) = fixture.expect_proposal();
     fixture.deliver_chosen(Some(token), 1, &rival_proposal(2, 1, None));
     assert_eq!(fixture.out.answers, []);
-    Service::abandon(
-        &mut fixture.service,
-        Time::ZERO,
-        second_call,
-        &mut fixture.out,
-    );
-    assert_eq!(
-        fixture.take_request(),
-        Request::Cancel { token: next_token }
-    );
+    Service::abandon(&mut fixture.service, Time::ZERO, second_call, &mut fixture.out);
+    assert_eq!(fixture.take_request(), Request::Cancel { token: next_token });
     assert_eq!(fixture.service.waiting(), 0);
 }
 
 #[test]
 fn excess_oversized_and_malformed_calls_are_rejected() {
-    let limits = Limits {
-        calls_max: 1,
-        value_bytes_max: 3,
-        ..Limits::default()
-    };
+    let limits = Limits { calls_max: 1, value_bytes_max: 3, ..Limits::default() };
     let mut fixture = fixture_with(1, limits);
     fixture.call(&put("long"));
-    assert_eq!(
-        fixture.take_response().1,
-        Answer::Refused(Refusal::TooLarge)
-    );
+    assert_eq!(fixture.take_response().1, Answer::Refused(Refusal::TooLarge));
     fixture.call(&put("x"));
     fixture.call(&put("y"));
     assert_eq!(fixture.take_response().1, Answer::Refused(Refusal::Busy));
@@ -435,10 +376,7 @@ fn excess_oversized_and_malformed_calls_are_rejected() {
         body: Bytes::from_static(b"\xff"),
     };
     Service::call(&mut fixture.service, Time::ZERO, call, &mut fixture.out);
-    assert_eq!(
-        fixture.take_response().1,
-        Answer::Refused(Refusal::Malformed)
-    );
+    assert_eq!(fixture.take_response().1, Answer::Refused(Refusal::Malformed));
     fixture.call(&Operation::WhoLeads {});
     assert_eq!(fixture.take_outcome(), Outcome::Leader { node: NodeId(0) });
 }
@@ -448,22 +386,14 @@ fn excess_oversized_and_malformed_calls_are_rejected() {
 fn burst_of_long_values_is_rejected() {
     let mut fixture = new_fixture(1);
     let value = Bytes::from(vec![7; 1 << 20]);
-    let put = |key: u8| Operation::Put {
-        key: Bytes::from(vec![key]),
-        value: value.clone(),
-    };
+    let put = |key: u8| Operation::Put { key: Bytes::from(vec![key]), value: value.clone() };
     let accepted_calls: Vec<CallId> = (0..64).map(|key| fixture.call(&put(key))).collect();
     assert!(fixture.out.answers.is_empty());
     fixture.call(&put(64));
     assert_eq!(fixture.take_response().1, Answer::Refused(Refusal::Busy));
     fixture.call(&Operation::Get { key: KEY });
     assert!(fixture.out.answers.is_empty(), "a read needs no room");
-    Service::abandon(
-        &mut fixture.service,
-        Time::ZERO,
-        accepted_calls[0],
-        &mut fixture.out,
-    );
+    Service::abandon(&mut fixture.service, Time::ZERO, accepted_calls[0], &mut fixture.out);
     fixture.call(&put(64));
     assert!(fixture.out.answers.is_empty());
 }
@@ -473,19 +403,13 @@ fn undecided_is_unknown_and_busy_is_a_rejection_unless_a_value_was_proposed() {
     let mut fixture = new_fixture(1);
     fixture.call(&put("x"));
     let (token, ..) = fixture.expect_proposal();
-    fixture.deliver(Event::Rejected {
-        token,
-        reason: Reason::Busy,
-    });
+    fixture.deliver(Event::Rejected { token, reason: Reason::Busy });
     assert_eq!(fixture.take_response().1, Answer::Refused(Refusal::Busy));
     fixture.call(&compare_and_set(0, "x"));
     let (token, ..) = fixture.expect_proposal();
     fixture.deliver_superseded(token, 1, true);
     let token = fixture.expect_read();
-    fixture.deliver(Event::Rejected {
-        token,
-        reason: Reason::Busy,
-    });
+    fixture.deliver(Event::Rejected { token, reason: Reason::Busy });
     assert_eq!(fixture.take_response().1, Answer::Unknown);
     fixture.call(&compare_and_set(0, "x"));
     let (token, ..) = fixture.expect_proposal();
@@ -495,32 +419,18 @@ fn undecided_is_unknown_and_busy_is_a_rejection_unless_a_value_was_proposed() {
 
 #[test]
 fn the_cache_is_bounded() {
-    let limits = Limits {
-        cached_keys_max: 2,
-        ..Limits::default()
-    };
+    let limits = Limits { cached_keys_max: 2, ..Limits::default() };
     let mut fixture = fixture_with(1, limits);
     let value = rival_proposal(2, 1, None);
     for key in ["a", "b", "c"] {
         let key = Bytes::from_static(key.as_bytes());
-        let instance = Instance {
-            key,
-            version: Version(1),
-        };
+        let instance = Instance { key, version: Version(1) };
         let (token, value) = (None, value.clone());
-        fixture.deliver(Event::Chosen {
-            token,
-            instance,
-            value,
-        });
+        fixture.deliver(Event::Chosen { token, instance, value });
     }
     let cached_version = |key: &'static str| fixture.service.cache.version(&key.into());
     assert_eq!(
-        vec![
-            cached_version("a"),
-            cached_version("b"),
-            cached_version("c")
-        ],
+        vec![cached_version("a"), cached_version("b"), cached_version("c")],
         [None, Some(Version(1)), Some(Version(1))]
     );
 }

@@ -116,13 +116,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             }
             return EntryOutcome::Done;
         }
-        self.applying = Some(Applying {
-            index,
-            epoch,
-            client,
-            sequence,
-            bytes: body.len(),
-        });
+        self.applying = Some(Applying { index, epoch, client, sequence, bytes: body.len() });
         let (machine, result) = (&mut self.machine, &mut self.last_result);
         let (is_already_applied, mut is_result_known) = (self.stored_state.contains(index), true);
         let (applying, last_command_in_batch) = (self.applying, &mut self.last_command_in_batch);
@@ -136,9 +130,7 @@ impl<S: StateMachine + 'static> LogService<S> {
                 None => is_result_known = false,
             },
         };
-        let admission = self
-            .sessions
-            .once(index, client, sequence, result, execute_command);
+        let admission = self.sessions.once(index, client, sequence, result, execute_command);
         self.applying = None;
         if !is_result_known {
             self.stored_state.mark_result_lost(client, sequence);

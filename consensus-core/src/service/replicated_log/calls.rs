@@ -40,10 +40,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             envelope::write(call.client, call.sequence, &call.body, out);
         };
         let command_bytes_max = envelope::HEADER_BYTES_MAX + call.body.len();
-        if let Some(Request::Propose {
-            token: Some(token),
-            commands,
-        }) = out.requests.last_mut()
+        if let Some(Request::Propose { token: Some(token), commands }) = out.requests.last_mut()
             && commands.payload_bytes() + command_bytes_max <= Commands::BYTES_MAX / 64
             && let Some(calls) = self.pending_proposals.get_mut(token)
         {
@@ -56,20 +53,14 @@ impl<S: StateMachine + 'static> LogService<S> {
         // Reserve as much as the previous proposal used, to avoid repeated copying as a large
         // buffer grows.
         let (previous_command_count, previous_bytes) = self.last_proposal_size;
-        let mut commands = Commands::with_room(
-            previous_bytes
-                .min(RESERVED_BYTES_MAX)
-                .max(command_bytes_max),
-        );
+        let mut commands =
+            Commands::with_room(previous_bytes.min(RESERVED_BYTES_MAX).max(command_bytes_max));
         commands.push_with(write_command);
         self.last_proposal_size = (1, commands.payload_bytes());
         let mut calls = Vec::with_capacity(previous_command_count);
         calls.push(call.id);
         self.pending_proposals.insert(token, calls);
-        out.requests.push(Request::Propose {
-            token: Some(token),
-            commands,
-        });
+        out.requests.push(Request::Propose { token: Some(token), commands });
     }
 
     pub(super) fn read<P: Protocol<Request = Request>>(&mut self, call: Call, out: &mut Outbox<P>) {
@@ -80,8 +71,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             return;
         }
         let token = self.new_token();
-        self.unconfirmed_reads
-            .insert(token, alloc::vec![(call.id, call.body)]);
+        self.unconfirmed_reads.insert(token, alloc::vec![(call.id, call.body)]);
         out.requests.push(Request::Read { token });
     }
 
@@ -207,9 +197,8 @@ impl<S: StateMachine + 'static> LogService<S> {
             && last_proposal.first_index.0 + last_proposal.calls.len() as u64 > first_index.0
         {
             let kept_count = first_index.0.saturating_sub(last_proposal.first_index.0) as usize;
-            let superseded_calls = last_proposal
-                .calls
-                .split_off(kept_count.min(last_proposal.calls.len()));
+            let superseded_calls =
+                last_proposal.calls.split_off(kept_count.min(last_proposal.calls.len()));
             if kept_count == 0 {
                 self.appended_proposals.pop_back();
             }
@@ -217,11 +206,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             // before anything else is committed at their indexes.
             self.fail_proposal(superseded_calls, &Answer::Unknown, out);
         }
-        self.appended_proposals.push_back(AppendedProposal {
-            first_index,
-            epoch,
-            calls,
-        });
+        self.appended_proposals.push_back(AppendedProposal { first_index, epoch, calls });
     }
 
     /// Responds to the calls whose index a restored snapshot covers. Their outcome is unknown: the
@@ -241,19 +226,14 @@ impl<S: StateMachine + 'static> LogService<S> {
         should_fail: impl Fn(&AppendedProposal) -> bool,
         out: &mut Outbox<P>,
     ) {
-        while let Some(mut oldest_proposal) = self
-            .appended_proposals
-            .pop_front_if(|proposal| should_fail(proposal))
+        while let Some(mut oldest_proposal) =
+            self.appended_proposals.pop_front_if(|proposal| should_fail(proposal))
         {
             // A proposal keeps the calls whose entries are applied, which already have a response.
             let applied_count =
-                self.applied_index
-                    .next()
-                    .0
-                    .saturating_sub(oldest_proposal.first_index.0) as usize;
-            let unanswered_calls = oldest_proposal
-                .calls
-                .split_off(applied_count.min(oldest_proposal.calls.len()));
+                self.applied_index.next().0.saturating_sub(oldest_proposal.first_index.0) as usize;
+            let unanswered_calls =
+                oldest_proposal.calls.split_off(applied_count.min(oldest_proposal.calls.len()));
             self.fail_proposal(unanswered_calls, &Answer::Unknown, out);
         }
     }

@@ -80,11 +80,8 @@ impl<S: StateMachine + 'static> LogService<S> {
                 manifest: self.manifest(SnapshotId::of_checkpoint(self.node, self.applied_index)),
                 chunks,
             });
-            durable_checkpoint = self
-                .checkpoints
-                .pending
-                .take_if(is_durable)
-                .or(durable_checkpoint);
+            durable_checkpoint =
+                self.checkpoints.pending.take_if(is_durable).or(durable_checkpoint);
         }
         match durable_checkpoint {
             Some(durable_checkpoint) => {

@@ -39,10 +39,7 @@ mod tests {
             command.clear();
             write(ClientId(u128::MAX - 1), sequence, b"body", &mut command);
             let decoded_command = decode(&command);
-            assert_eq!(
-                decoded_command,
-                Some((ClientId(u128::MAX - 1), sequence, &b"body"[..]))
-            );
+            assert_eq!(decoded_command, Some((ClientId(u128::MAX - 1), sequence, &b"body"[..])));
             assert_eq!(decode(&command[..16]), None);
         }
     }

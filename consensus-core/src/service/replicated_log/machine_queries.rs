@@ -65,9 +65,9 @@ impl<S: StateMachine + 'static> LogService<S> {
     pub(super) fn snapshot_chunks(&self) -> Chunks {
         match catch_panic(|| self.machine.snapshot()) {
             Ok(state_chunks) => Chunks::new(self.header_chunk().chain(state_chunks)),
-            Err(panic) => Chunks::new(core::iter::once_with(move || -> Bytes {
-                resume_unwind(panic)
-            })),
+            Err(panic) => {
+                Chunks::new(core::iter::once_with(move || -> Bytes { resume_unwind(panic) }))
+            }
         }
     }
 }

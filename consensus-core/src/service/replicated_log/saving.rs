@@ -98,10 +98,8 @@ impl<S: StateMachine + 'static> LogService<S> {
     pub(super) fn order_full_snapshot<P: Protocol>(&mut self, id: SnapshotId, out: &mut Outbox<P>) {
         self.bytes_since_snapshot = None;
         self.growth_bytes_in_snapshot = self.growth_bytes;
-        (
-            self.checkpoints.full_snapshot_index,
-            self.checkpoints.pending,
-        ) = (self.applied_index, None);
+        (self.checkpoints.full_snapshot_index, self.checkpoints.pending) =
+            (self.applied_index, None);
         let (manifest, chunks) = (self.manifest(id), self.snapshot_chunks());
         out.snapshots.push(SnapshotOrder::Keep { manifest, chunks });
     }
@@ -137,8 +135,7 @@ impl<S: StateMachine + 'static> LogService<S> {
     pub(super) fn header_chunk(&self) -> impl Iterator<Item = Bytes> + Send + use<S> {
         let (applied_index, sessions) = (self.applied_index, self.sessions.snapshot());
         let mut trailer = Vec::new();
-        self.stored_state
-            .put(self.machine.applied(), &self.sessions, &mut trailer);
+        self.stored_state.put(self.machine.applied(), &self.sessions, &mut trailer);
         // Last, because earlier releases ignore the rest of this chunk.
         String::from(self.machine.application_name()).put(&mut trailer);
         core::iter::once_with(move || {

@@ -76,18 +76,14 @@ impl Session {
     fn evict_excess_results(&mut self) {
         self.results.drop_evicted();
         let cached_results: Vec<_> = self.results.iter().collect();
-        let total_bytes: usize = cached_results
-            .iter()
-            .map(|(_, result_range)| result_range.len())
-            .sum();
+        let total_bytes: usize =
+            cached_results.iter().map(|(_, result_range)| result_range.len()).sum();
         let mut excess_bytes = match total_bytes > Sessions::RESULT_BYTES {
             true => total_bytes - Sessions::RESULT_BYTES / 2,
             false => 0,
         };
-        let mut applied_sequences: Vec<_> = cached_results
-            .iter()
-            .map(|(sequence, _)| *sequence)
-            .collect();
+        let mut applied_sequences: Vec<_> =
+            cached_results.iter().map(|(sequence, _)| *sequence).collect();
         applied_sequences.sort_unstable();
         // Find the highest sequence before any gap. Raising `expired_through` past a gap would
         // reject a command that has not been applied yet.
@@ -165,11 +161,7 @@ impl Sessions {
     /// first.
     #[must_use]
     pub const fn new(sessions_max: usize) -> Self {
-        Self {
-            table: Table::new(),
-            clients_by_last_use: BTreeSet::new(),
-            sessions_max,
-        }
+        Self { table: Table::new(), clients_by_last_use: BTreeSet::new(), sessions_max }
     }
 
     /// The maximum number of sessions.
@@ -185,10 +177,7 @@ impl Sessions {
 
     /// Takes a snapshot of all sessions. Cheap, because the table is copy-on-write.
     pub(super) fn snapshot(&self) -> SessionsSnapshot {
-        SessionsSnapshot {
-            table: self.table.clone(),
-            sessions_max: self.sessions_max,
-        }
+        SessionsSnapshot { table: self.table.clone(), sessions_max: self.sessions_max }
     }
 
     /// Whether the result of this command is still cached.
@@ -209,8 +198,7 @@ impl Sessions {
 
     fn insert(&mut self, session: Session) {
         self.table.remove(session.client);
-        self.clients_by_last_use
-            .insert((session.last_used_index, session.client));
+        self.clients_by_last_use.insert((session.last_used_index, session.client));
         self.table.insert(session);
     }
 
@@ -218,11 +206,7 @@ impl Sessions {
     /// use, so the first key that is up to date belongs to that session.
     fn expire_oldest(&mut self) -> bool {
         while let Some((recorded_use_index, client)) = self.clients_by_last_use.pop_first() {
-            match self
-                .table
-                .find(client)
-                .map(|session| session.last_used_index)
-            {
+            match self.table.find(client).map(|session| session.last_used_index) {
                 Some(actual_use_index) if actual_use_index > recorded_use_index => {
                     self.clients_by_last_use.insert((actual_use_index, client));
                 }
@@ -412,11 +396,7 @@ mod tests {
             |call_number| call_number ^ 1,
             |call_number| call_number + call_number / 90,
             |call_number| {
-                if call_number % 70 < 3 {
-                    call_number ^ 2
-                } else {
-                    call_number
-                }
+                if call_number % 70 < 3 { call_number ^ 2 } else { call_number }
             },
         ];
         for sequence_for in call_orders {
@@ -434,13 +414,11 @@ mod tests {
                     expired_through = expired_through.max(evicted_sequence);
                 }
                 let results = &session.results;
-                let cached_results = results
-                    .iter()
-                    .map(|(sequence, range)| (sequence, &results.bytes[range]));
+                let cached_results =
+                    results.iter().map(|(sequence, range)| (sequence, &results.bytes[range]));
                 assert!(
-                    cached_results.eq(model
-                        .iter()
-                        .map(|(sequence, result)| (*sequence, &result[..])))
+                    cached_results
+                        .eq(model.iter().map(|(sequence, result)| (*sequence, &result[..])))
                 );
                 assert_eq!(
                     (session.expired_through, results.count),
@@ -481,9 +459,7 @@ mod tests {
         let (mut model, mut expired_through) = (alloc::collections::VecDeque::new(), 0);
         let mut rng_state = 1_u64;
         for step in 1..=20_000_u64 {
-            rng_state = rng_state
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1);
+            rng_state = rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             let offset = match rng_state >> 60 {
                 0 => (rng_state >> 33) % 90,
                 1..=5 => (rng_state >> 33) % 4,
@@ -508,10 +484,7 @@ mod tests {
                 sessions = Sessions::take(&mut Decoder::new(bytes.into())).expect("just written");
             }
         }
-        assert!(
-            evicted_count > 100,
-            "{evicted_count} results were forgotten"
-        );
+        assert!(evicted_count > 100, "{evicted_count} results were forgotten");
     }
 
     #[test]
@@ -555,10 +528,7 @@ mod tests {
         }
         let mut encoded_after = vec![];
         snapshot.put(&mut encoded_after);
-        assert!(
-            encoded_before == encoded_after,
-            "the frozen sessions have changed"
-        );
+        assert!(encoded_before == encoded_after, "the frozen sessions have changed");
     }
 
     /// Compares with a linearly searched list.
@@ -576,15 +546,10 @@ mod tests {
             }
             for client in (0..23).map(|client| client << 100) {
                 let is_open = model.iter().any(|(id, _)| *id == client);
-                let last_used_index = sessions
-                    .table
-                    .find(ClientId(client))
-                    .map(|session| session.last_used_index);
+                let last_used_index =
+                    sessions.table.find(ClientId(client)).map(|session| session.last_used_index);
                 let model_entry = model.iter().find(|(id, _)| *id == client);
-                assert_eq!(
-                    last_used_index,
-                    model_entry.map(|(_, used_at)| Index(*used_at))
-                );
+                assert_eq!(last_used_index, model_entry.map(|(_, used_at)| Index(*used_at)));
                 assert_eq!(last_used_index.is_some(), is_open);
             }
             assert_eq!(sessions.count(), model.len());

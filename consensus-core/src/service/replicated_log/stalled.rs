@@ -36,9 +36,7 @@ impl<S: StateMachine + 'static> LogService<S> {
 
     /// Ends the calls of earlier epochs if a check is due and the log has not advanced.
     pub(super) fn end_stalled_calls<P: Protocol>(&mut self, now: Time, out: &mut Outbox<P>) {
-        let Some(stall_check) = self
-            .stall_check
-            .take_if(|stall_check| stall_check.due_at <= now)
+        let Some(stall_check) = self.stall_check.take_if(|stall_check| stall_check.due_at <= now)
         else {
             return;
         };

@@ -69,9 +69,7 @@ impl StoredState {
             let last_command_index = Index::take(input)?;
             for _ in 0..input.count(17, "lost results")? {
                 let client = ClientId::take(input)?;
-                stored_state
-                    .lost_results
-                    .insert((client, Sequence::take(input)?));
+                stored_state.lost_results.insert((client, Sequence::take(input)?));
             }
             Ok(last_command_index)
         };

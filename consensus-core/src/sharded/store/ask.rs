@@ -17,10 +17,7 @@ pub(super) enum ShardRequest {
     /// Reads the current values of these keys.
     Read { keys: Vec<Bytes> },
     /// Fetches the values that `transaction`, which has committed, read under its locks.
-    Seen {
-        transaction: Transaction,
-        keys: Vec<Bytes>,
-    },
+    Seen { transaction: Transaction, keys: Vec<Bytes> },
     /// Asks the shard to coordinate this transaction. One without steps takes a cut of all shards.
     Transact {
         /// Distinguishes the sender's current disk from its earlier disks, which may have used
@@ -43,11 +40,7 @@ pub(super) enum ShardRequest {
     /// Like `Members`, but first applies `change` if the membership is still that of entry `since`.
     Change { since: Index, change: MemberChange },
     /// Reads the next page of a cut.
-    Scan {
-        cut: Transaction,
-        after: Option<Bytes>,
-        bytes: u32,
-    },
+    Scan { cut: Transaction, after: Option<Bytes>, bytes: u32 },
 }
 
 codec! {

@@ -60,12 +60,7 @@ pub(super) struct Cuts {
 
 impl Cuts {
     pub(super) fn new(hold_timeout: Duration) -> Self {
-        Self {
-            now: Time::default(),
-            hold_timeout,
-            hold: None,
-            cuts: VecDeque::new(),
-        }
+        Self { now: Time::default(), hold_timeout, hold: None, cuts: VecDeque::new() }
     }
 
     /// Whether the shard is held and therefore rejects other transactions.
@@ -75,18 +70,12 @@ impl Cuts {
 
     /// Starts a hold on behalf of `transaction`.
     pub(super) const fn hold(&mut self, transaction: Transaction) {
-        self.hold = Some(Hold {
-            owner: transaction,
-            started_at: self.now,
-            is_cut_taken: false,
-        });
+        self.hold = Some(Hold { owner: transaction, started_at: self.now, is_cut_taken: false });
     }
 
     /// The transaction that holds the shard, if its cut has not been taken yet.
     pub(super) fn holder_awaiting_cut(&self) -> Option<Transaction> {
-        self.hold
-            .filter(|hold| !hold.is_cut_taken)
-            .map(|hold| hold.owner)
+        self.hold.filter(|hold| !hold.is_cut_taken).map(|hold| hold.owner)
     }
 
     /// Takes the cut for the transaction that holds the shard.
@@ -122,11 +111,8 @@ impl Cuts {
     /// [waiting](Self::holder_awaiting_cut) and so has not voted.
     pub(super) fn expire(&mut self, now: Time) -> Option<Transaction> {
         self.now = now;
-        self.cuts
-            .retain(|cut| now.since(cut.last_used_at) < CUT_IDLE_TIMEOUT);
-        let hold = self
-            .hold
-            .filter(|hold| now.since(hold.started_at) >= self.hold_timeout)?;
+        self.cuts.retain(|cut| now.since(cut.last_used_at) < CUT_IDLE_TIMEOUT);
+        let hold = self.hold.filter(|hold| now.since(hold.started_at) >= self.hold_timeout)?;
         self.abort(hold.owner);
         (!hold.is_cut_taken).then_some(hold.owner)
     }
@@ -163,19 +149,13 @@ impl Cuts {
         {
             first_saved_item.remove();
         }
-        let lower_bound = cut
-            .scanned_through
-            .clone()
-            .map_or(Bound::Unbounded, Bound::Excluded);
+        let lower_bound = cut.scanned_through.clone().map_or(Bound::Unbounded, Bound::Excluded);
         let unscanned_items = items.range((lower_bound, Bound::Unbounded));
         let (mut page, mut page_bytes) = (Vec::new(), 0);
         for (key, current_item) in
             unscanned_items.take_while(|(key, _)| Some(*key) <= cut.last_key.as_ref())
         {
-            let Some(item) = cut
-                .saved_items
-                .get(key)
-                .map_or(Some(current_item), Option::as_ref)
+            let Some(item) = cut.saved_items.get(key).map_or(Some(current_item), Option::as_ref)
             else {
                 continue;
             };
@@ -197,11 +177,7 @@ mod tests {
     const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 
     fn transaction(sequence: u64) -> Transaction {
-        Transaction {
-            coordinator: NodeId(1),
-            boot: Boot(1),
-            sequence,
-        }
+        Transaction { coordinator: NodeId(1), boot: Boot(1), sequence }
     }
 
     /// A shard with the keys b, d and f, of which transaction 1 has taken a cut.
@@ -238,9 +214,7 @@ mod tests {
             page_bytes_max: usize,
         ) -> Option<Bytes> {
             let after_key = after_key.map(Bytes::from);
-            let page = self
-                .0
-                .page(&self.1, transaction(sequence), after_key, page_bytes_max)?;
+            let page = self.0.page(&self.1, transaction(sequence), after_key, page_bytes_max)?;
             let page = page.into_iter();
             let words = page.flat_map(|(key, item)| [key, item.value.unwrap_or_default()]);
             Some(words.collect::<Vec<_>>().join(&b' ').into())
@@ -281,17 +255,10 @@ mod tests {
     fn an_expired_hold_drops_its_cut() {
         let mut shard = ShardFixture::new();
         shard.0.hold(transaction(2));
-        assert_eq!(
-            shard.0.expire(Time::default() + HOLD_TIMEOUT),
-            Some(transaction(2))
-        );
+        assert_eq!(shard.0.expire(Time::default() + HOLD_TIMEOUT), Some(transaction(2)));
         shard.0.hold(transaction(3));
         shard.0.take_cut(&shard.1);
-        assert_eq!(
-            shard.0.expire(Time::default() + 2 * HOLD_TIMEOUT),
-            None,
-            "it has voted"
-        );
+        assert_eq!(shard.0.expire(Time::default() + 2 * HOLD_TIMEOUT), None, "it has voted");
         assert!(!shard.0.is_holding());
         assert_eq!(shard.page(3, None, 1), None);
         assert!(shard.page(1, None, 1).is_some());

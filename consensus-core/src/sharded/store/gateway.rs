@@ -140,10 +140,7 @@ impl Read {
     fn keys_by_shard(&self, shard_count: u16) -> SortedMap<NodeId, Vec<Bytes>> {
         let mut keys_by_shard: SortedMap<NodeId, Vec<Bytes>> = SortedMap::new();
         for key in &self.keys {
-            keys_by_shard
-                .entry(shard_of(key, shard_count))
-                .or_default()
-                .push(key.clone());
+            keys_by_shard.entry(shard_of(key, shard_count)).or_default().push(key.clone());
         }
         keys_by_shard
     }
@@ -153,9 +150,8 @@ impl Read {
     fn finish_round(&mut self, shard_count: u16) -> (Vec<Item>, bool) {
         let is_locked = self.replies.values().any(|(_, is_locked)| *is_locked);
         let items_by_shard = core::mem::take(&mut self.replies).into_iter();
-        let mut items_by_shard: SortedMap<_, _> = items_by_shard
-            .map(|(shard, (items, _))| (shard, items.into_iter()))
-            .collect();
+        let mut items_by_shard: SortedMap<_, _> =
+            items_by_shard.map(|(shard, (items, _))| (shard, items.into_iter())).collect();
         let items = self.keys.iter().map(|key| {
             let shard_items = items_by_shard.get_mut(&shard_of(key, shard_count));
             shard_items.and_then(Iterator::next).unwrap_or_default()
@@ -211,17 +207,9 @@ impl Gateway {
     fn decode_task(&mut self, call: Call) -> Option<Task> {
         let steps = match Operation::decode(call.body).ok()? {
             Operation::Read { keys } => {
-                return Some(Task::Read(Read {
-                    keys,
-                    ..Read::default()
-                }));
+                return Some(Task::Read(Read { keys, ..Read::default() }));
             }
-            Operation::Scan {
-                cut,
-                shard,
-                after,
-                bytes,
-            } => {
+            Operation::Scan { cut, shard, after, bytes } => {
                 let is_valid_shard = (1..=self.shard_count).contains(&shard.0);
                 return is_valid_shard
                     .then_some(Task::Scan(shard, ShardRequest::Scan { cut, after, bytes }));
@@ -254,9 +242,7 @@ impl Gateway {
         }
         let id = call.id;
         let Some(task) = self.decode_task(call) else {
-            return out
-                .responses
-                .push((id, Answer::Refused(Refusal::Malformed)));
+            return out.responses.push((id, Answer::Refused(Refusal::Malformed)));
         };
         let call_number = self.next_id();
         self.call_numbers.insert(id, call_number);
@@ -307,11 +293,7 @@ impl Gateway {
         if let Some(call) = self.pending_calls.get(&call_number) {
             // Reuse a slot only after a definite result. Otherwise the transaction may still be in
             // flight and would delay the slot's next one.
-            if let Task::Transact {
-                client: ClientId(0),
-                sequence,
-                ..
-            } = call.task
+            if let Task::Transact { client: ClientId(0), sequence, .. } = call.task
                 && matches!(response, Answer::Done(_))
             {
                 self.free_slots.push(sequence);
@@ -364,10 +346,7 @@ impl Gateway {
         let transact_request = |client, sequence, steps: Vec<Step>| {
             // The shard of the first step coordinates, so every retry reaches the log that holds
             // the decision.
-            let shard = shard_of(
-                steps.first().map_or(&[], |step| step.key()),
-                self.shard_count,
-            );
+            let shard = shard_of(steps.first().map_or(&[], |step| step.key()), self.shard_count);
             let request = ShardRequest::Transact {
                 origin: self.origin,
                 call: call_number,
@@ -379,17 +358,11 @@ impl Gateway {
             (shard, request)
         };
         let requests = match &mut call.task {
-            Task::Transact {
-                client,
-                sequence,
-                steps,
-            } => vec![transact_request(*client, *sequence, steps.clone())],
+            Task::Transact { client, sequence, steps } => {
+                vec![transact_request(*client, *sequence, steps.clone())]
+            }
             Task::Scan(shard, request) => vec![(*shard, request.clone())],
-            Task::Read(Read {
-                keys,
-                mode: ReadMode::LockKeys,
-                ..
-            }) => {
+            Task::Read(Read { keys, mode: ReadMode::LockKeys, .. }) => {
                 let steps = keys.iter().map(|key| Step::Lock { key: key.clone() });
                 vec![transact_request(ClientId(0), Sequence(0), steps.collect())]
             }
@@ -404,9 +377,7 @@ impl Gateway {
                 read.shard_count = keys_by_shard.len();
                 keys_by_shard.retain(|shard, _| !read.replies.contains_key(shard));
                 let keys_by_shard = keys_by_shard.into_iter();
-                keys_by_shard
-                    .map(|(shard, keys)| (shard, request_for(keys)))
-                    .collect()
+                keys_by_shard.map(|(shard, keys)| (shard, request_for(keys))).collect()
             }
         };
         if requests.is_empty() {
@@ -425,23 +396,13 @@ impl Gateway {
             self.call_numbers_by_request.insert(request_id, call_number);
             let body = encode(&request);
             longest_body_bytes = longest_body_bytes.max(body.len());
-            out.requests.push(Request::Ask {
-                shard,
-                id: request_id,
-                body,
-            });
+            out.requests.push(Request::Ask { shard, id: request_id, body });
         }
-        let backoff_exponent = call
-            .timeout_count
-            .saturating_sub(TIMEOUTS_BEFORE_BACKOFF)
-            .min(5);
+        let backoff_exponent = call.timeout_count.saturating_sub(TIMEOUTS_BEFORE_BACKOFF).min(5);
         // Resending a large request congests a slow link, so allow for its transfer time. The first
         // resend is not delayed, though: a machine that no longer hosts the shard drops the
         // request, and a single copy behind a delivered request delays nothing.
-        let remaining_time = self
-            .limits
-            .timeout
-            .saturating_sub(now.since(call.started_at));
+        let remaining_time = self.limits.timeout.saturating_sub(now.since(call.started_at));
         let transfer_allowance = match (&call.task, call.timeout_count) {
             // For a scan it is the reply that is large, and every resend triggers one.
             (Task::Scan(_, ShardRequest::Scan { bytes, .. }), timeout_count) => {
@@ -458,11 +419,8 @@ impl Gateway {
 
     /// Handles the calls whose reply timeout or retry delay has expired.
     pub(super) fn wake(&mut self, now: Time, out: &mut GatewayOutput<'_>) {
-        while let Some((_, call_number)) = self
-            .deadlines
-            .first()
-            .copied()
-            .filter(|(deadline, _)| *deadline <= now)
+        while let Some((_, call_number)) =
+            self.deadlines.first().copied().filter(|(deadline, _)| *deadline <= now)
         {
             self.deadlines.pop_first();
             let Some(call) = self.pending_calls.get_mut(&call_number) else {
@@ -498,14 +456,9 @@ impl Gateway {
         out: &mut GatewayOutput<'_>,
     ) {
         let awaits_shard = |call: &PendingCall| {
-            call.outstanding_requests
-                .values()
-                .any(|asked_shard| *asked_shard == shard)
+            call.outstanding_requests.values().any(|asked_shard| *asked_shard == shard)
         };
-        let waiting_calls = self
-            .pending_calls
-            .iter()
-            .filter(|(_, call)| awaits_shard(call));
+        let waiting_calls = self.pending_calls.iter().filter(|(_, call)| awaits_shard(call));
         let waiting_calls: Vec<u64> = waiting_calls.map(|(call_number, _)| *call_number).collect();
         for call_number in waiting_calls {
             self.send_requests(now, call_number, out);
@@ -525,10 +478,7 @@ impl Gateway {
         let Some(call) = self.pending_calls.get_mut(&call_number) else {
             return;
         };
-        let shard = call
-            .outstanding_requests
-            .remove(&request_id)
-            .unwrap_or_default();
+        let shard = call.outstanding_requests.remove(&request_id).unwrap_or_default();
         let is_from_latest_send = request_id >= call.latest_send_first_id;
         let reply = match body.map(Reply::decode) {
             Some(Ok(reply)) => reply,
@@ -547,13 +497,7 @@ impl Gateway {
             return;
         }
         match (reply, &mut call.task) {
-            (
-                Reply::Found {
-                    items,
-                    locked: is_locked,
-                },
-                Task::Read(read),
-            ) => {
+            (Reply::Found { items, locked: is_locked }, Task::Read(read)) => {
                 read.replies.insert(shard, (items, is_locked));
                 if read.replies.len() >= read.shard_count {
                     self.finish_round(now, call_number, out);
@@ -564,10 +508,7 @@ impl Gateway {
             (Reply::Committed { transaction }, Task::Transact { steps, .. }) => {
                 let (cut, shard_count) = (transaction, self.shard_count.into());
                 let outcome = match steps.is_empty() {
-                    true => Outcome::Cut {
-                        cut,
-                        shards: shard_count,
-                    },
+                    true => Outcome::Cut { cut, shards: shard_count },
                     false => Outcome::Committed { transaction },
                 };
                 self.respond_with_outcome(call_number, &outcome, out);
@@ -622,11 +563,8 @@ impl Gateway {
 
     /// Evaluates a read once all shards have replied in the current round.
     fn finish_round(&mut self, now: Time, call_number: u64, out: &mut GatewayOutput<'_>) {
-        let Some(PendingCall {
-            task: Task::Read(read),
-            conflict_count,
-            ..
-        }) = self.pending_calls.get_mut(&call_number)
+        let Some(PendingCall { task: Task::Read(read), conflict_count, .. }) =
+            self.pending_calls.get_mut(&call_number)
         else {
             return;
         };

@@ -145,11 +145,7 @@ impl HostedShard {
     }
 
     fn request(&self, request: atomic_commit::Request, requests: &mut Vec<Request>) {
-        requests.push(Request::Node {
-            shard: self.shard,
-            run: self.incarnation,
-            request,
-        });
+        requests.push(Request::Node { shard: self.shard, run: self.incarnation, request });
     }
 
     fn reply(&self, requester: Requester, reply: &Reply, requests: &mut Vec<Request>) {
@@ -192,34 +188,18 @@ impl HostedShard {
             Ok(ShardRequest::Seen { transaction, keys }) => {
                 self.begin_read(requester, keys, Some(transaction), requests);
             }
-            Ok(ShardRequest::Scan {
-                cut,
-                after: after_key,
-                bytes: page_bytes_max,
-            }) => {
+            Ok(ShardRequest::Scan { cut, after: after_key, bytes: page_bytes_max }) => {
                 let page_bytes_max = self.read_bytes_max.min(page_bytes_max as usize);
-                let scan = PageRequest {
-                    requester,
-                    cut,
-                    after_key,
-                    page_bytes_max,
-                };
+                let scan = PageRequest { requester, cut, after_key, page_bytes_max };
                 // Confirm leadership first. A new leader does not hold the shard for this cut, and
                 // may have allowed writes too early.
                 let token = self.confirm_leadership(requests);
                 self.scans.insert(token, scan);
             }
             Ok(ShardRequest::Members {}) => self.read_membership(requester, requests),
-            Ok(ShardRequest::Change {
-                since: expected_index,
-                change,
-            }) => {
+            Ok(ShardRequest::Change { since: expected_index, change }) => {
                 let (shard, change) = (self.shard, Box::new(change));
-                requests.push(Request::ChangeMembers {
-                    shard,
-                    since: expected_index,
-                    change,
-                });
+                requests.push(Request::ChangeMembers { shard, since: expected_index, change });
                 self.read_membership(requester, requests);
             }
             Ok(request) => match &mut self.awaiting_recovery {
@@ -267,11 +247,7 @@ impl HostedShard {
         requests: &mut Vec<Request>,
     ) {
         let token = self.confirm_leadership(requests);
-        let read = PendingRead {
-            requester,
-            keys,
-            locking_transaction,
-        };
+        let read = PendingRead { requester, keys, locking_transaction };
         self.reads.insert(token, read);
     }
 
@@ -288,21 +264,12 @@ impl HostedShard {
         request: ShardRequest,
         requests: &mut Vec<Request>,
     ) {
-        let ShardRequest::Transact {
-            origin,
-            call: call_number,
-            client,
-            sequence,
-            age,
-            steps,
-        } = request
+        let ShardRequest::Transact { origin, call: call_number, client, sequence, age, steps } =
+            request
         else {
             return;
         };
-        let deduplicator = self
-            .deduplicators
-            .entry((requester.machine, origin))
-            .or_default();
+        let deduplicator = self.deduplicators.entry((requester.machine, origin)).or_default();
         if !deduplicator.admit(call_number, requester.id) {
             return;
         }
@@ -329,9 +296,9 @@ impl HostedShard {
                 {
                     Some(logged_reply(*transaction, rejection_reason.as_ref()))
                 }
-                Some((last_sequence, _)) if *last_sequence > sequence => Some(Reply::Refused {
-                    reason: Bytes::from_static(refusal::OUTDATED),
-                }),
+                Some((last_sequence, _)) if *last_sequence > sequence => {
+                    Some(Reply::Refused { reason: Bytes::from_static(refusal::OUTDATED) })
+                }
                 _ => None,
             };
             if let Some(reply) = reply {
@@ -348,12 +315,7 @@ impl HostedShard {
         }
         let work = steps_by_shard.into_iter().map(|(shard, steps)| {
             let call = (has_session && shard == self.shard).then_some((client, sequence));
-            let work = Work {
-                age,
-                call,
-                steps,
-                rejection: None,
-            };
+            let work = Work { age, call, steps, rejection: None };
             (shard, work.encode())
         });
         let work = work.collect();
@@ -377,17 +339,10 @@ impl HostedShard {
     ) {
         let token = self.next_token();
         if active_transaction.client != ClientId(0) {
-            self.tokens_by_client
-                .insert(active_transaction.client, token);
+            self.tokens_by_client.insert(active_transaction.client, token);
         }
         self.active_transactions.insert(token, active_transaction);
-        self.request(
-            atomic_commit::Request::Begin {
-                token,
-                work: shard_work,
-            },
-            requests,
-        );
+        self.request(atomic_commit::Request::Begin { token, work: shard_work }, requests);
     }
 
     /// Records a transaction's rejection in the log before the client learns of it.
@@ -520,12 +475,7 @@ impl HostedShard {
                 self.store.abort(transaction, &mut votes);
                 self.report_applied(transaction, votes, requests);
             }
-            Event::Ended {
-                token,
-                transaction,
-                outcome,
-                reason,
-            } => {
+            Event::Ended { token, transaction, outcome, reason } => {
                 let Some(active_transaction) = self.active_transactions.get(&token) else {
                     return;
                 };
@@ -547,9 +497,9 @@ impl HostedShard {
             }
             Event::Rejected { token, reason } => {
                 let reply = match reason {
-                    atomic_commit::Reason::BadParticipants => Reply::Refused {
-                        reason: Bytes::from_static(refusal::MALFORMED),
-                    },
+                    atomic_commit::Reason::BadParticipants => {
+                        Reply::Refused { reason: Bytes::from_static(refusal::MALFORMED) }
+                    }
                     _ => Reply::Conflict {},
                 };
                 self.finish_transaction(token, &reply, requests);
@@ -589,32 +539,13 @@ impl HostedShard {
             return self.reply(read.requester, &reply, requests);
         }
         if let Some(scan) = self.scans.remove(&token) {
-            let items = self
-                .store
-                .scan(scan.cut, scan.after_key, scan.page_bytes_max);
-            return self.reply(
-                scan.requester,
-                &page_reply(items, self.read_bytes_max),
-                requests,
-            );
+            let items = self.store.scan(scan.cut, scan.after_key, scan.page_bytes_max);
+            return self.reply(scan.requester, &page_reply(items, self.read_bytes_max), requests);
         }
         if let Some(requester) = self.membership_reads.remove(&token) {
-            if let Some(Group {
-                index,
-                members,
-                is_settled: true,
-            }) = self.members.clone()
-            {
+            if let Some(Group { index, members, is_settled: true }) = self.members.clone() {
                 let shard = self.shard;
-                self.reply(
-                    requester,
-                    &Reply::Members {
-                        shard,
-                        index,
-                        members,
-                    },
-                    requests,
-                );
+                self.reply(requester, &Reply::Members { shard, index, members }, requests);
             }
             return;
         }
@@ -630,19 +561,9 @@ impl HostedShard {
 
 /// Builds the reply to a read, or rejects it if it exceeds `bytes_max` bytes.
 fn read_reply(items: Vec<Item>, is_locked: bool, bytes_max: usize) -> Reply {
-    match items
-        .iter()
-        .map(|item| item.encoded_len_max(&[]))
-        .sum::<usize>()
-        > bytes_max
-    {
-        true => Reply::Refused {
-            reason: Bytes::from_static(refusal::TOO_LONG),
-        },
-        false => Reply::Found {
-            items,
-            locked: is_locked,
-        },
+    match items.iter().map(|item| item.encoded_len_max(&[])).sum::<usize>() > bytes_max {
+        true => Reply::Refused { reason: Bytes::from_static(refusal::TOO_LONG) },
+        false => Reply::Found { items, locked: is_locked },
     }
 }
 
@@ -667,9 +588,7 @@ fn page_reply(items: Option<Vec<(Bytes, Item)>>, bytes_max: usize) -> Reply {
 /// The reply to a call whose result is in the log.
 fn logged_reply(transaction: Transaction, rejection_reason: Option<&Bytes>) -> Reply {
     match rejection_reason {
-        Some(reason) => Reply::Refused {
-            reason: reason.clone(),
-        },
+        Some(reason) => Reply::Refused { reason: reason.clone() },
         None => Reply::Committed { transaction },
     }
 }

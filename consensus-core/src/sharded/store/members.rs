@@ -57,12 +57,7 @@ pub(super) struct MembershipManager {
 
 impl MembershipManager {
     pub(super) const fn new(placement: Placement, node: NodeId) -> Self {
-        Self {
-            placement,
-            node,
-            local_memberships: SortedMap::new(),
-            pending_change: None,
-        }
+        Self { placement, node, local_memberships: SortedMap::new(), pending_change: None }
     }
 
     pub(super) fn membership_of(&self, shard: NodeId) -> Option<&Group> {
@@ -79,15 +74,9 @@ impl MembershipManager {
         }
         let mut combined_membership = Group {
             index: Index(
-                self.local_memberships
-                    .values()
-                    .map(|membership| membership.index.0)
-                    .sum(),
+                self.local_memberships.values().map(|membership| membership.index.0).sum(),
             ),
-            is_settled: self
-                .local_memberships
-                .values()
-                .all(|membership| membership.is_settled),
+            is_settled: self.local_memberships.values().all(|membership| membership.is_settled),
             ..Group::default()
         };
         for node in self.placement.machines.iter() {
@@ -103,10 +92,7 @@ impl MembershipManager {
                 true => &mut combined_membership.members.voters,
                 false => &mut combined_membership.members.learners,
             };
-            let listings: Vec<_> = listings_and_roles
-                .iter()
-                .map(|(member, _)| *member)
-                .collect();
+            let listings: Vec<_> = listings_and_roles.iter().map(|(member, _)| *member).collect();
             role_members.extend(merge_member(node, &listings));
         }
         Some(combined_membership)
@@ -125,14 +111,10 @@ impl MembershipManager {
         let change =
             change.filter(|change| self.placement.machines.contains(affected_node(change)));
         let Some(change) = change else {
-            return out
-                .responses
-                .push((call_id, Answer::Refused(Refusal::Impossible)));
+            return out.responses.push((call_id, Answer::Refused(Refusal::Impossible)));
         };
         if self.pending_change.is_some() {
-            return out
-                .responses
-                .push((call_id, Answer::Refused(Refusal::ChangePending)));
+            return out.responses.push((call_id, Answer::Refused(Refusal::ChangePending)));
         }
         let shards = self.placement.shards_of(affected_node(&change));
         self.pending_change = Some(PendingChange {
@@ -146,17 +128,13 @@ impl MembershipManager {
     }
 
     pub(super) fn next_wake(&self) -> Option<Time> {
-        self.pending_change
-            .as_ref()
-            .map(|pending_change| pending_change.resend_at)
+        self.pending_change.as_ref().map(|pending_change| pending_change.resend_at)
     }
 
     /// Resends requests to unfinished shards when due. Responds to the operator once all are done.
     pub(super) fn wake(&mut self, now: Time, gateway: &mut Gateway, out: &mut GatewayOutput<'_>) {
-        let Some(pending_change) = self
-            .pending_change
-            .as_mut()
-            .filter(|change| change.resend_at <= now)
+        let Some(pending_change) =
+            self.pending_change.as_mut().filter(|change| change.resend_at <= now)
         else {
             return;
         };
@@ -192,29 +170,18 @@ impl MembershipManager {
         body: &Bytes,
         out: &mut GatewayOutput<'_>,
     ) {
-        let Some(pending_change) = self
-            .pending_change
-            .as_mut()
-            .filter(|change| request_id > change.last_stale_request_id)
+        let Some(pending_change) =
+            self.pending_change.as_mut().filter(|change| request_id > change.last_stale_request_id)
         else {
             return;
         };
-        let Ok(Reply::Members {
-            shard,
-            index,
-            members,
-        }) = Reply::decode(body.clone())
-        else {
+        let Ok(Reply::Members { shard, index, members }) = Reply::decode(body.clone()) else {
             return;
         };
         let Some(stage) = pending_change.stage_by_shard.get_mut(&shard) else {
             return;
         };
-        let membership = Group {
-            index,
-            members,
-            is_settled: true,
-        };
+        let membership = Group { index, members, is_settled: true };
         *stage = match *stage {
             ChangeStage::Applied(_) => return,
             ChangeStage::Pending(pending_index) if index <= pending_index => return,
@@ -257,22 +224,18 @@ impl MembershipManager {
 
     fn finish_change(&mut self, response: Answer, out: &mut GatewayOutput<'_>) {
         let change = self.pending_change.take();
-        out.responses
-            .extend(change.map(|change| (change.call_id, response)));
+        out.responses.extend(change.map(|change| (change.call_id, response)));
     }
 
     /// Cancels the change because the operator no longer waits. Some shards may have applied it.
     pub(super) fn abandon(&mut self, call_id: CallId) {
-        self.pending_change
-            .take_if(|pending_change| pending_change.call_id == call_id);
+        self.pending_change.take_if(|pending_change| pending_change.call_id == call_id);
     }
 }
 
 impl PendingChange {
     fn has_read_all_shards(&self) -> bool {
-        self.stage_by_shard
-            .values()
-            .all(|stage| *stage != ChangeStage::Unread)
+        self.stage_by_shard.values().all(|stage| *stage != ChangeStage::Unread)
     }
 
     /// The sum of the shards' membership indexes, once all reflect the change.
@@ -294,24 +257,15 @@ fn merge_member(node: NodeId, listings: &[Option<&Member>]) -> Option<Member> {
         return None;
     }
     // The log records neither disk ID nor address for initial members.
-    let known_disks = || {
-        members()
-            .map(|member| member.disk)
-            .filter(|disk| *disk != DiskId::default())
-    };
+    let known_disks =
+        || members().map(|member| member.disk).filter(|disk| *disk != DiskId::default());
     let disk = match known_disks().next() {
         Some(disk) if known_disks().any(|other| other != disk) => AMBIGUOUS_DISK,
         Some(disk) if known_disks().count() == listings.len() => disk,
         _ => DiskId::default(),
     };
-    let context = members()
-        .map(|member| &member.context)
-        .find(|context| !context.is_empty());
-    Some(Member {
-        node,
-        disk,
-        context: context.cloned().unwrap_or_default(),
-    })
+    let context = members().map(|member| &member.context).find(|context| !context.is_empty());
+    Some(Member { node, disk, context: context.cloned().unwrap_or_default() })
 }
 
 const fn affected_node(change: &MemberChange) -> NodeId {

@@ -167,28 +167,13 @@ impl Field for Step {
         let kind = u32::take(input)?;
         let key = Field::take(input)?;
         match kind {
-            1 => Ok(Self::Expect {
-                key,
-                version: Field::take(input)?,
-            }),
-            2 => Ok(Self::Put {
-                key,
-                value: Field::take(input)?,
-            }),
+            1 => Ok(Self::Expect { key, version: Field::take(input)? }),
+            2 => Ok(Self::Put { key, value: Field::take(input)? }),
             3 => Ok(Self::Delete { key }),
-            4 => Ok(Self::Add {
-                key,
-                amount: u64::take(input)?.cast_signed(),
-            }),
-            5 => Ok(Self::Append {
-                key,
-                value: Field::take(input)?,
-            }),
+            4 => Ok(Self::Add { key, amount: u64::take(input)?.cast_signed() }),
+            5 => Ok(Self::Append { key, value: Field::take(input)? }),
             6 => Ok(Self::Lock { key }),
-            kind => Err(DecodeError::UnknownKind {
-                kind: kind as u8,
-                what: "Step",
-            }),
+            kind => Err(DecodeError::UnknownKind { kind: kind as u8, what: "Step" }),
         }
     }
 }
@@ -216,10 +201,7 @@ impl Field for Item {
         self.value.put(out);
     }
     fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
-        Ok(Self {
-            version: Field::take(input)?,
-            value: Field::take(input)?,
-        })
+        Ok(Self { version: Field::take(input)?, value: Field::take(input)? })
     }
 }
 
@@ -298,14 +280,8 @@ pub mod refusal {
     pub const WRONG_SHARD: &[u8] = b"wrong shard: `shards` differs between the nodes";
 
     /// The permanent reasons. After any other reason, the gateway retries.
-    pub(super) const PERMANENT_REASONS: &[&[u8]] = &[
-        CHANGED,
-        BELOW_ZERO,
-        NO_NUMBER,
-        TOO_LARGE,
-        MALFORMED,
-        WRONG_SHARD,
-    ];
+    pub(super) const PERMANENT_REASONS: &[&[u8]] =
+        &[CHANGED, BELOW_ZERO, NO_NUMBER, TOO_LARGE, MALFORMED, WRONG_SHARD];
 }
 
 /// The shard that owns `key`. This mapping must never change, because it determines where data is

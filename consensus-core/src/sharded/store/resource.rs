@@ -276,8 +276,7 @@ impl Store {
     fn acquire_locks(&mut self, transaction: Transaction, votes: &mut Votes) {
         let mut verdicts = Vec::new();
         if let Some(work) = self.in_flight.get(&transaction) {
-            self.locks
-                .acquire(transaction, work.age, work.lock_keys(), &mut verdicts);
+            self.locks.acquire(transaction, work.age, work.lock_keys(), &mut verdicts);
         }
         self.vote_on_verdicts(verdicts, votes);
     }
@@ -286,9 +285,7 @@ impl Store {
     #[must_use]
     pub fn read(&self, keys: &[Bytes]) -> (Vec<Item>, bool) {
         let items = keys.iter().map(|key| self.items.get(key));
-        let items = items
-            .map(Option::<&Item>::cloned)
-            .map(Option::unwrap_or_default);
+        let items = items.map(Option::<&Item>::cloned).map(Option::unwrap_or_default);
         let is_locked = keys.iter().any(|key| self.locks.is_held(hash(key)));
         (items.collect(), is_locked)
     }
@@ -300,13 +297,8 @@ impl Store {
         transaction: Transaction,
         keys: &[Bytes],
     ) -> Option<Vec<Item>> {
-        let read = self
-            .locked_reads
-            .iter()
-            .find(|read| read.owner == transaction)?;
-        keys.iter()
-            .map(|key| read.items.get(key).cloned())
-            .collect()
+        let read = self.locked_reads.iter().find(|read| read.owner == transaction)?;
+        keys.iter().map(|key| read.items.get(key).cloned()).collect()
     }
 
     /// Records the values that a lock-only transaction sees on getting its locks. They cannot
@@ -327,17 +319,10 @@ impl Store {
         let values = items.values().filter_map(|item| item.value.as_ref());
         let value_bytes = values.map(Bytes::len).sum();
         let owner = transaction;
-        self.locked_reads.push_back(LockedRead {
-            owner,
-            items,
-            value_bytes,
-        });
+        self.locked_reads.push_back(LockedRead { owner, items, value_bytes });
         let exceeds_limits = |locked_reads: &VecDeque<LockedRead>| {
             locked_reads.len() > LOCKED_READS_MAX
-                || locked_reads
-                    .iter()
-                    .map(|read| read.value_bytes)
-                    .sum::<usize>()
+                || locked_reads.iter().map(|read| read.value_bytes).sum::<usize>()
                     > LOCKED_READ_BYTES_MAX
         };
         while exceeds_limits(&self.locked_reads) {
@@ -362,10 +347,8 @@ impl Store {
         (sequence, (owner, rejection)): (Sequence, CallResult),
     ) {
         let call_and_result = (sequence, (owner, rejection.as_ref().map(kept)));
-        let position = self
-            .eviction_order
-            .last_key_value()
-            .map_or(0, |(last_position, _)| last_position + 1);
+        let position =
+            self.eviction_order.last_key_value().map_or(0, |(last_position, _)| last_position + 1);
         if let Some((previous_position, _)) =
             self.last_calls.insert(client, (position, call_and_result))
         {
@@ -423,9 +406,7 @@ impl Store {
             write_bytes = write_bytes + entry_bytes(&value) - replaced_bytes;
             let value_bytes_max = self.value_bytes_max;
             // A scan returns the key too.
-            let is_too_large = value
-                .as_ref()
-                .is_some_and(|value| value.len() > value_bytes_max)
+            let is_too_large = value.as_ref().is_some_and(|value| value.len() > value_bytes_max)
                 || entry_bytes(&value) > value_bytes_max + value_bytes_max / 8;
             if is_too_large || write_bytes > WRITE_BYTES_MAX {
                 return Err(refusal::TOO_LARGE);
@@ -437,9 +418,7 @@ impl Store {
     }
 
     fn decide_vote(&self, transaction: Transaction) -> Vote {
-        let vote_no = |reason| Vote::No {
-            reason: Bytes::from_static(reason),
-        };
+        let vote_no = |reason| Vote::No { reason: Bytes::from_static(reason) };
         let Some(work) = self.in_flight.get(&transaction) else {
             return vote_no(refusal::MALFORMED);
         };
@@ -593,17 +572,13 @@ impl Resource for Store {
         if self.restore_failure.is_some() {
             return None;
         }
-        self.is_checkpoint_due(1, 1)
-            .then(|| self.encode_checkpoint(usize::MAX))?
+        self.is_checkpoint_due(1, 1).then(|| self.encode_checkpoint(usize::MAX))?
     }
 
     fn restore(&mut self, state: Bytes) {
         type State = (Vec<(Bytes, Item)>, Vec<(ClientId, (Sequence, CallResult))>);
-        (
-            self.bytes_since_checkpoint,
-            self.last_checkpoint_bytes,
-            self.encoder,
-        ) = (0, state.len(), None);
+        (self.bytes_since_checkpoint, self.last_checkpoint_bytes, self.encoder) =
+            (0, state.len(), None);
         let (items, last_calls) = match decode::<State>(state) {
             Ok(state) => state,
             Err(error) => {

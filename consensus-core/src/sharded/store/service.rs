@@ -122,10 +122,7 @@ impl StoreService {
 }
 
 fn borrow_outbox<P: Protocol<Request = Request>>(out: &mut Outbox<P>) -> GatewayOutput<'_> {
-    GatewayOutput {
-        requests: &mut out.requests,
-        responses: &mut out.answers,
-    }
+    GatewayOutput { requests: &mut out.requests, responses: &mut out.answers }
 }
 
 impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService {
@@ -155,10 +152,7 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
 
     fn event(&mut self, now: Time, event: Event, out: &mut Outbox<P>) {
         match event {
-            Event::Hosting {
-                shard,
-                run: incarnation,
-            } => {
+            Event::Hosting { shard, run: incarnation } => {
                 self.hosted_shards.remove(&shard);
                 if let Some(incarnation) = incarnation {
                     let requests = &mut out.requests;
@@ -179,8 +173,7 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
                 }
             }
             Event::Begun { shard } => {
-                self.gateway
-                    .on_shard_restarted(now, shard, &mut borrow_outbox(out))
+                self.gateway.on_shard_restarted(now, shard, &mut borrow_outbox(out))
             }
             Event::Members { shard, group } => {
                 if let Some(hosted_shard) = self.hosted_shards.get_mut(&shard) {
@@ -190,11 +183,7 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
                     out.group = manager.update_membership(shard, *group).map(Box::new);
                 }
             }
-            Event::Node {
-                shard,
-                run: incarnation,
-                event,
-            } => {
+            Event::Node { shard, run: incarnation, event } => {
                 let hosted_shard = self.hosted_shards.get_mut(&shard);
                 if let Some(hosted_shard) =
                     hosted_shard.filter(|hosted_shard| hosted_shard.incarnation == incarnation)
@@ -208,12 +197,7 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
                     }
                 }
             }
-            Event::Asked {
-                from,
-                shard,
-                id,
-                body,
-            } => {
+            Event::Asked { from, shard, id, body } => {
                 if let Some(hosted_shard) = self.hosted_shards.get_mut(&shard) {
                     let machine = from;
                     hosted_shard.advance_clock(now, &mut out.requests);
@@ -224,8 +208,7 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
                 if let (Some(manager), Some(body)) = (&mut self.membership_manager, &body) {
                     manager.on_reply(now, id, body, &mut borrow_outbox(out));
                 }
-                self.gateway
-                    .on_reply(now, id, body, &mut borrow_outbox(out));
+                self.gateway.on_reply(now, id, body, &mut borrow_outbox(out));
             }
             Event::HandedOver { leader } => {
                 if let Some(call_id) = self.pending_transfer.take() {
@@ -273,41 +256,28 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
 
     fn compaction(&self) -> Option<Compaction> {
         let (mut state_bytes, mut obsolete_bytes) = (0, 0);
-        for (checkpoint_bytes, shard_obsolete_bytes) in self
-            .hosted_shards
-            .values()
-            .map(HostedShard::checkpoint_effect)
+        for (checkpoint_bytes, shard_obsolete_bytes) in
+            self.hosted_shards.values().map(HostedShard::checkpoint_effect)
         {
             state_bytes += checkpoint_bytes as u64;
             obsolete_bytes += shard_obsolete_bytes as u64;
         }
-        Some(Compaction::Checkpoint {
-            state_bytes,
-            obsolete_bytes,
-        })
+        Some(Compaction::Checkpoint { state_bytes, obsolete_bytes })
     }
 
     fn next_wake(&self) -> Option<Time> {
-        let change_resend_at = self
-            .membership_manager
-            .as_ref()
-            .and_then(MembershipManager::next_wake);
+        let change_resend_at =
+            self.membership_manager.as_ref().and_then(MembershipManager::next_wake);
         let checkpoint_times = self
             .hosted_shards
             .values()
             .filter_map(|hosted_shard| hosted_shard.next_checkpoint_step_at);
-        checkpoint_times
-            .chain(self.gateway.next_deadline())
-            .chain(change_resend_at)
-            .min()
+        checkpoint_times.chain(self.gateway.next_deadline()).chain(change_resend_at).min()
     }
 
     fn wake(&mut self, now: Time, out: &mut Outbox<P>) {
         for hosted_shard in self.hosted_shards.values_mut() {
-            if hosted_shard
-                .next_checkpoint_step_at
-                .is_some_and(|due_at| due_at <= now)
-            {
+            if hosted_shard.next_checkpoint_step_at.is_some_and(|due_at| due_at <= now) {
                 hosted_shard.checkpoint(now, &mut out.requests);
             }
         }

@@ -45,30 +45,12 @@ impl Faults {
                 self.close_links(world, kind, duration_nanos, links);
             }
             FaultKind::Kill => {
-                self.kill(
-                    world,
-                    Outage {
-                        kind,
-                        node_index,
-                        keep: None,
-                        duration_nanos,
-                    },
-                    rng,
-                )?;
+                self.kill(world, Outage { kind, node_index, keep: None, duration_nanos }, rng)?;
             }
             FaultKind::Powerloss => {
                 for node_index in 0..world.nodes.len() {
                     let duration_nanos = duration_nanos / 2 + rng.below(duration_nanos);
-                    self.kill(
-                        world,
-                        Outage {
-                            kind,
-                            node_index,
-                            keep: None,
-                            duration_nanos,
-                        },
-                        rng,
-                    )?;
+                    self.kill(world, Outage { kind, node_index, keep: None, duration_nanos }, rng)?;
                 }
             }
             FaultKind::Pause | FaultKind::Slow | FaultKind::Skew => {
@@ -103,10 +85,7 @@ impl Faults {
                 // Stay within the 5 % drift that leases tolerate.
                 let clock_rate = Clock::NORMAL_RATE - 50_000 + rng.below(100_001);
                 world.set_clock_rate(node_index, clock_rate);
-                (
-                    format!("{kind} to {clock_rate} millionths"),
-                    Repair::ResetClock(node_index),
-                )
+                (format!("{kind} to {clock_rate} millionths"), Repair::ResetClock(node_index))
             }
             _ => return,
         };
@@ -176,16 +155,8 @@ impl Faults {
         match kind {
             FaultKind::Drop => {
                 // Dropping all messages of one kind finds bugs that uniform loss does not.
-                config.only = if rng.one_in(1, 3) {
-                    rng.pick(&world.message_kinds)
-                } else {
-                    None
-                };
-                let drop_ppm_max = if config.only.is_some() {
-                    1_000_000
-                } else {
-                    300_000
-                };
+                config.only = if rng.one_in(1, 3) { rng.pick(&world.message_kinds) } else { None };
+                let drop_ppm_max = if config.only.is_some() { 1_000_000 } else { 300_000 };
                 config.drop = Rate(rng.within(10_000..=drop_ppm_max) as u32);
             }
             FaultKind::Dup => {
@@ -212,9 +183,7 @@ impl Faults {
         let description = format!(
             "{kind}: drop {}{}, dup {}, reorder {}, {} times slower",
             config.drop,
-            config
-                .only
-                .map_or(String::new(), |kind| format!(" of {kind}")),
+            config.only.map_or(String::new(), |kind| format!(" of {kind}")),
             config.dup,
             config.reorder,
             config.slower
@@ -262,12 +231,7 @@ impl Faults {
         outage: Outage,
         rng: &mut Chance,
     ) -> Result<(), Violation> {
-        let Outage {
-            kind,
-            node_index,
-            keep,
-            duration_nanos,
-        } = outage;
+        let Outage { kind, node_index, keep, duration_nanos } = outage;
         if !world.crash(node_index, keep) {
             return Ok(());
         }
@@ -365,9 +329,6 @@ mod tests {
         for kind in KINDS {
             assert_eq!(links_to_close(*kind, 1, 0, &mut rng), [], "{kind}");
         }
-        assert_eq!(
-            links_to_close(FaultKind::Cut, 2, 0, &mut rng),
-            [(0, 1), (1, 0)]
-        );
+        assert_eq!(links_to_close(FaultKind::Cut, 2, 0, &mut rng), [(0, 1), (1, 0)]);
     }
 }

@@ -172,12 +172,10 @@ impl Faults {
         for source in &mut self.sources {
             if kinds.contains(&source.kind) {
                 source.mean_initial_delay_nanos /= 8;
-                source.mean_interval_nanos = source
-                    .mean_interval_nanos
-                    .saturating_add(duration_min_nanos);
-                source.mean_duration_nanos = source
-                    .mean_duration_nanos
-                    .saturating_add(duration_min_nanos);
+                source.mean_interval_nanos =
+                    source.mean_interval_nanos.saturating_add(duration_min_nanos);
+                source.mean_duration_nanos =
+                    source.mean_duration_nanos.saturating_add(duration_min_nanos);
                 self.min_linger = duration_min;
             }
         }
@@ -207,10 +205,7 @@ impl Faults {
     fn schedule_repair(&mut self, world: &mut Environment, delay_nanos: u64, repair: Repair) {
         let callback = Callback::Heal(self.repairs.len() as u32);
         self.repairs.push(Some(repair));
-        world.call_at(
-            Time::from_nanos(world.now + delay_nanos.max(1)),
-            callback.encode(),
-        );
+        world.call_at(Time::from_nanos(world.now + delay_nanos.max(1)), callback.encode());
     }
 
     /// Injects a fault from the source `source_index`, and schedules its next one.
@@ -244,10 +239,8 @@ impl Faults {
         world: &mut dyn AnyWorld,
         node_index: usize,
     ) -> Result<(), Violation> {
-        let Some(position) = self
-            .armed_crashes
-            .iter()
-            .position(|(armed_node, ..)| *armed_node == node_index)
+        let Some(position) =
+            self.armed_crashes.iter().position(|(armed_node, ..)| *armed_node == node_index)
         else {
             return Ok(());
         };
@@ -264,17 +257,9 @@ impl Faults {
             _ => Keep::Synced,
         };
         // Half of the time, restart the node while its messages are still in flight.
-        let duration_nanos = if rng.one_in(1, 2) {
-            duration_nanos
-        } else {
-            rng.within(1..=5 * NANOS_PER_MS)
-        };
-        let outage = Outage {
-            kind,
-            node_index,
-            keep: Some(keep),
-            duration_nanos,
-        };
+        let duration_nanos =
+            if rng.one_in(1, 2) { duration_nanos } else { rng.within(1..=5 * NANOS_PER_MS) };
+        let outage = Outage { kind, node_index, keep: Some(keep), duration_nanos };
         let result = self.kill(world, outage, &mut rng);
         self.restart_rng = rng;
         result
@@ -316,9 +301,7 @@ impl Faults {
         let peer_indexes = (0..world.nodes.len()).filter(|peer_index| *peer_index != node_index);
         let links = peer_indexes
             .flat_map(|peer_index| [(node_index, peer_index), (peer_index, node_index)]);
-        let duration_nanos = self
-            .restart_rng
-            .within(100 * NANOS_PER_MS..=1_500 * NANOS_PER_MS);
+        let duration_nanos = self.restart_rng.within(100 * NANOS_PER_MS..=1_500 * NANOS_PER_MS);
         self.close_links(world, FaultKind::Isolate, duration_nanos, links.collect());
     }
 
@@ -345,10 +328,7 @@ impl Faults {
         if self.is_frozen {
             return Ok(());
         }
-        let Some(repair) = self
-            .repairs
-            .get_mut(repair_index as usize)
-            .and_then(Option::take)
+        let Some(repair) = self.repairs.get_mut(repair_index as usize).and_then(Option::take)
         else {
             return Ok(());
         };

@@ -39,15 +39,11 @@ pub(super) fn run_hosts(
 ) -> (Outcome, Operated) {
     let (mut shape_rng, contract) = (Chance::new(seed, purpose::SHAPE), subject.contract());
     let default_node_count = draw_node_count(&mut shape_rng, settings);
-    let (initial_node_count, node_count) = operator_config.map_or(
-        (default_node_count, default_node_count),
-        |operator_config| operator_config.draw_nodes(seed, settings, contract, default_node_count),
-    );
-    let mut outcome = Outcome {
-        seed,
-        nodes: node_count,
-        ..Outcome::default()
-    };
+    let (initial_node_count, node_count) = operator_config
+        .map_or((default_node_count, default_node_count), |operator_config| {
+            operator_config.draw_nodes(seed, settings, contract, default_node_count)
+        });
+    let mut outcome = Outcome { seed, nodes: node_count, ..Outcome::default() };
     if group_count == 0 || contract != Contract::ReplicatedLog {
         return configuration_failure(
             outcome,
@@ -66,12 +62,7 @@ pub(super) fn run_hosts(
     let nodes_needed =
         operator_config.map_or_else(|| subject.nodes_needed(&members), |_| node_count);
     let damageable_disk_count = members.count().saturating_sub(nodes_needed);
-    let faults = draw_faults(
-        seed,
-        settings,
-        drawn_config.excluded_faults,
-        damageable_disk_count,
-    );
+    let faults = draw_faults(seed, settings, drawn_config.excluded_faults, damageable_disk_count);
     outcome.drawn = describe_config(&drawn_config.options_text, &world_config, &faults);
     let mut rng = Chance::new(seed, purpose::GROUPS);
     // Quiescence needs liveness probes, whose timeout comes from the algorithm.
@@ -90,10 +81,8 @@ pub(super) fn run_hosts(
             Ok(world_and_operator) => world_and_operator,
             Err(e) => return configuration_failure(outcome, &e),
         };
-        world.crash_may_lose_and_tear = (
-            faults.is_enabled(FaultKind::Lost),
-            faults.is_enabled(FaultKind::Torn),
-        );
+        world.crash_may_lose_and_tear =
+            (faults.is_enabled(FaultKind::Lost), faults.is_enabled(FaultKind::Torn));
         world.trace = settings.trace.then(Vec::new);
 
         world.quiesce_after = quiesce_after;
@@ -119,10 +108,7 @@ pub(super) fn run_hosts(
     let result = catch_unwind(AssertUnwindSafe(run_all));
     let run_result = result.unwrap_or_else(|panic| Err(violation_from_panic(panic)));
     let mut operator_counts = Operated::default();
-    let operators = hosts
-        .groups
-        .iter()
-        .filter_map(|runner| runner.operator.as_ref());
+    let operators = hosts.groups.iter().filter_map(|runner| runner.operator.as_ref());
     operators.for_each(|operator| operator_counts.add(&operator.counts));
     (hosts.finish(run_result.err(), outcome), operator_counts)
 }
@@ -182,22 +168,16 @@ impl<'a> Hosts<'a> {
             self.groups[group].begin(self.rng.bits(), &group_settings)?;
             self.end_turn(group);
         }
-        self.faults
-            .schedule_first_faults(&mut *self.groups[0].world);
+        self.faults.schedule_first_faults(&mut *self.groups[0].world);
         self.run_until(Phase::Lingering)?;
         let first_runner = &self.groups[0];
-        let has_quorums = |core_nodes: &[usize]| {
-            self.groups
-                .iter()
-                .all(|runner| runner.has_quorums(core_nodes))
-        };
+        let has_quorums =
+            |core_nodes: &[usize]| self.groups.iter().all(|runner| runner.has_quorums(core_nodes));
         let core_nodes = match first_runner.operator {
             Some(_) => choose_core(seed, first_runner.intact_nodes(), &has_quorums),
             None => first_runner.draw_core(seed),
         };
-        self.heal(&core_nodes, &mut |runner| {
-            runner.begin_liveness(core_nodes.clone(), settings)
-        })?;
+        self.heal(&core_nodes, &mut |runner| runner.begin_liveness(core_nodes.clone(), settings))?;
         self.run_until(Phase::Finished)?;
         for (group, runner) in self.groups.iter_mut().enumerate() {
             self.current_group = Some(group);
@@ -238,11 +218,7 @@ impl<'a> Hosts<'a> {
         let group_count = self.groups.len();
         match self.groups[group].machine_request.take() {
             Some(MachineRequest::LoseDisk(node_index)) => {
-                if !self
-                    .groups
-                    .iter()
-                    .all(|runner| runner.can_lose_disk(node_index))
-                {
+                if !self.groups.iter().all(|runner| runner.can_lose_disk(node_index)) {
                     return Ok(());
                 }
                 self.hold_down(group, node_index)?;
@@ -254,9 +230,7 @@ impl<'a> Hosts<'a> {
             Some(MachineRequest::HealAll) => {
                 let intact_nodes = self.groups[group].intact_nodes();
                 self.changed_groups.extend(0..group_count);
-                self.heal(&intact_nodes, &mut |runner| {
-                    runner.heal_only(intact_nodes.clone())
-                })
+                self.heal(&intact_nodes, &mut |runner| runner.heal_only(intact_nodes.clone()))
             }
             None => Ok(()),
         }
@@ -430,14 +404,7 @@ impl<'a> Hosts<'a> {
             self.faults.collect_counts(&*runner.world);
             hash.write_u64(runner.world.trace_hash());
         }
-        outcome.add(&Outcome {
-            faults: self.faults.injected_counts,
-            ..Outcome::default()
-        });
-        Outcome {
-            trace_hash: hash.finish(),
-            trace: self.trace,
-            ..outcome
-        }
+        outcome.add(&Outcome { faults: self.faults.injected_counts, ..Outcome::default() });
+        Outcome { trace_hash: hash.finish(), trace: self.trace, ..outcome }
     }
 }

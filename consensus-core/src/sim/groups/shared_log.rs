@@ -31,8 +31,7 @@ impl SharedLog {
     pub(super) fn write(&mut self, group: usize, last_lsn: Lsn) {
         while self.last_lsns[group] < last_lsn {
             self.last_lsns[group] = self.last_lsns[group].next();
-            self.unsynced_records
-                .push_back((group, self.last_lsns[group]));
+            self.unsynced_records.push_back((group, self.last_lsns[group]));
         }
     }
 
@@ -99,15 +98,10 @@ mod tests {
     fn crash_leaves_any_prefix_consistent_with_the_records_one_group_kept() {
         let crash_keeping = |surviving_count| {
             let mut log = interleaved_log();
-            assert!(log.crash(0, Lsn(2), |in_doubt_count| {
-                in_doubt_count.min(surviving_count)
-            }));
+            assert!(log.crash(0, Lsn(2), |in_doubt_count| { in_doubt_count.min(surviving_count) }));
             synced_lsns(&log)
         };
-        assert_eq!(
-            [0, 1, 2, 9].map(crash_keeping),
-            [[2, 1, 0], [2, 2, 0], [2, 3, 0], [2, 3, 1]]
-        );
+        assert_eq!([0, 1, 2, 9].map(crash_keeping), [[2, 1, 0], [2, 2, 0], [2, 3, 0], [2, 3, 1]]);
     }
 
     #[test]

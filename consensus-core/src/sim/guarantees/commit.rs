@@ -40,8 +40,7 @@ impl History {
         match request {
             Request::Begin { token, work } => {
                 let participants = work.iter().map(|(participant, _)| *participant);
-                self.pending_participants
-                    .insert((node, *token), participants.collect());
+                self.pending_participants.insert((node, *token), participants.collect());
             }
             Request::Vote { transaction, vote } => {
                 let has_writes = match vote {
@@ -71,11 +70,7 @@ impl History {
             }
             Event::Commit { transaction, .. } => (transaction, Outcome::Commit),
             Event::Abort { transaction } => (transaction, Outcome::Abort),
-            Event::Ended {
-                transaction,
-                outcome,
-                ..
-            } => (transaction, outcome),
+            Event::Ended { transaction, outcome, .. } => (transaction, outcome),
             _ => return,
         };
         let progress = self.progress(transaction);
@@ -90,15 +85,9 @@ impl History {
         });
         if outcome == Outcome::Commit && !progress.participants.is_empty() {
             let consents = |participant| progress.consenting_nodes.contains(participant);
-            results.check(
-                "contract_validity",
-                progress.participants.iter().all(consents),
-                || {
-                    format!(
-                        "node {node} commits {transaction} without the consent of all participants"
-                    )
-                },
-            );
+            results.check("contract_validity", progress.participants.iter().all(consents), || {
+                format!("node {node} commits {transaction} without the consent of all participants")
+            });
         }
     }
 }

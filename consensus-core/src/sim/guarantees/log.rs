@@ -31,8 +31,7 @@ impl History {
                 }
             }
             Request::Read { token } => {
-                self.pending_reads
-                    .insert((node, *token), self.last_command_index);
+                self.pending_reads.insert((node, *token), self.last_command_index);
             }
             _ => {}
         }

@@ -34,19 +34,12 @@ struct CheckResults {
 
 impl CheckResults {
     fn check(&mut self, property: &'static str, holds: bool, detail: impl FnOnce() -> String) {
-        match self
-            .check_counts
-            .iter_mut()
-            .find(|(name, _)| *name == property)
-        {
+        match self.check_counts.iter_mut().find(|(name, _)| *name == property) {
             Some((_, count)) => *count += 1,
             None => self.check_counts.push((property, 1)),
         }
         if !holds && self.first_violation.is_none() {
-            self.first_violation = Some(Violation {
-                property,
-                detail: detail(),
-            });
+            self.first_violation = Some(Violation { property, detail: detail() });
         }
     }
 }
@@ -74,12 +67,10 @@ impl GuaranteeChecker {
                 self.log.on_event(node, as_contract_event(event), results)
             }
             Some(ContractTypes::Register(_, as_contract_event)) => {
-                self.register
-                    .on_event(node, as_contract_event(event), results)
+                self.register.on_event(node, as_contract_event(event), results)
             }
             Some(ContractTypes::Commit(_, as_contract_event)) => {
-                self.commit
-                    .on_event(node, as_contract_event(event), results)
+                self.commit.on_event(node, as_contract_event(event), results)
             }
             None => {}
         }

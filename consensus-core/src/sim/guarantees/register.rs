@@ -33,18 +33,13 @@ impl History {
 
     pub(super) fn on_request(&mut self, node: NodeId, request: &Request) {
         match request {
-            Request::Propose {
-                instance, value, ..
-            } => {
+            Request::Propose { instance, value, .. } => {
                 let proposal = (instance.version, digest(value));
-                self.register(&instance.key)
-                    .proposed_values
-                    .insert(proposal);
+                self.register(&instance.key).proposed_values.insert(proposal);
             }
             Request::Read { token, key } => {
                 let newest_version = self.register(key).chosen_values.keys().next_back().copied();
-                self.pending_reads
-                    .insert((node, *token), newest_version.unwrap_or_default());
+                self.pending_reads.insert((node, *token), newest_version.unwrap_or_default());
             }
             Request::Cancel { .. } | Request::Forget { .. } => {}
         }
@@ -52,15 +47,10 @@ impl History {
 
     pub(super) fn on_event(&mut self, node: NodeId, event: &Event, results: &mut CheckResults) {
         match event {
-            Event::Chosen {
-                instance, value, ..
-            } => self.on_chosen(node, &instance.key, instance.version, value, results),
-            Event::Newest {
-                token,
-                key,
-                version,
-                value,
-            } => {
+            Event::Chosen { instance, value, .. } => {
+                self.on_chosen(node, &instance.key, instance.version, value, results)
+            }
+            Event::Newest { token, key, version, value } => {
                 if let Some(chosen_version) = self.pending_reads.remove(&(node, *token)) {
                     results.check("contract_freshness", *version >= chosen_version, || {
                         format!("node {node} reads {version:?} of {key:?} after {chosen_version:?}")
@@ -87,10 +77,7 @@ impl History {
         results.check("contract_validity", was_proposed, || {
             format!("node {node} learns a value that was not proposed for {version:?} of {key:?}")
         });
-        let first_digest = *register
-            .chosen_values
-            .entry(version)
-            .or_insert(value_digest);
+        let first_digest = *register.chosen_values.entry(version).or_insert(value_digest);
         results.check("contract_agreement", value_digest == first_digest, || {
             format!("node {node} learns a second value for {version:?} of {key:?}")
         });

@@ -22,10 +22,7 @@ fn a_log_commits_one_proposed_command_per_index_and_reads_after_it() {
             history.on_request(NodeId(1), &Request::Propose { token, commands });
         }
         for (node, (index, command)) in [(1, (1, "a")), (2, second_commit)] {
-            let position = Place {
-                first: Index(index),
-                ..Place::default()
-            };
+            let position = Place { first: Index(index), ..Place::default() };
             let entries = Commands::one(command.as_bytes()).place(position);
             history.on_event(NodeId(node), &Event::Committed(entries), &mut results);
         }
@@ -47,27 +44,13 @@ fn a_register_returns_its_newest_chosen_value() {
         let (mut history, mut results) = (register::History::default(), CheckResults::default());
         let (node, token, key) = (NodeId(1), Token(1), Bytes::new);
         for value in ["a", "b"].map(Bytes::from) {
-            let instance = Instance {
-                key: key(),
-                version: Version(1),
-            };
-            history.on_request(
-                node,
-                &Request::Propose {
-                    token,
-                    instance,
-                    value,
-                },
-            );
+            let instance = Instance { key: key(), version: Version(1) };
+            history.on_request(node, &Request::Propose { token, instance, value });
         }
         for (version, value) in [(1, "a"), second_read] {
             history.on_request(node, &Request::Read { token, key: key() });
-            let event = Event::Newest {
-                token,
-                key: key(),
-                version: Version(version),
-                value: value.into(),
-            };
+            let event =
+                Event::Newest { token, key: key(), version: Version(version), value: value.into() };
             history.on_event(node, &event, &mut results);
         }
         Some(results.first_violation?.property)
@@ -85,18 +68,10 @@ fn a_commit_needs_every_vote_and_binds_every_prepared_participant() {
     let violated_property = |vote_of_aborting_node| {
         let (mut history, mut results) = (commit::History::default(), CheckResults::default());
         let (nodes, token) = ([NodeId(1), NodeId(2)], Token(1));
-        let transaction = Transaction {
-            coordinator: nodes[0],
-            boot: Boot(1),
-            sequence: 1,
-        };
+        let transaction = Transaction { coordinator: nodes[0], boot: Boot(1), sequence: 1 };
         let work = nodes.map(|node| (node, Bytes::new())).into();
         history.on_request(nodes[0], &Request::Begin { token, work });
-        history.on_event(
-            nodes[0],
-            &Event::Started { token, transaction },
-            &mut results,
-        );
+        history.on_event(nodes[0], &Event::Started { token, transaction }, &mut results);
         for (node, vote) in nodes.into_iter().zip([yes_vote(), vote_of_aborting_node]) {
             history.on_request(node, &Request::Vote { transaction, vote });
         }

@@ -34,10 +34,7 @@ impl fmt::Display for StateOwner {
         match self {
             Self::Node(node) => write!(f, "node {node}"),
             Self::Restored(node, index) => {
-                write!(
-                    f,
-                    "a copy restored from node {node}'s snapshot at entry {index}"
-                )
+                write!(f, "a copy restored from node {node}'s snapshot at entry {index}")
             }
         }
     }
@@ -111,11 +108,8 @@ impl<S: StateMachine> Comparison<S> {
 
     /// How often each property was checked.
     pub(super) fn check_counts(&self) -> Vec<(&'static str, u64)> {
-        [
-            (SAME_STATE_PROPERTY, self.comparison_count),
-            (SNAPSHOT_PROPERTY, self.restore_count),
-        ]
-        .into()
+        [(SAME_STATE_PROPERTY, self.comparison_count), (SNAPSHOT_PROPERTY, self.restore_count)]
+            .into()
     }
 
     /// Notes that a node starts, and has not restored a snapshot yet.
@@ -156,10 +150,8 @@ impl<S: StateMachine> Comparison<S> {
             self.interrupted_entries.insert(index);
         }
         self.interrupted_count += u64::from(matches!(replica, StateOwner::Node(_)));
-        self.current_command = Some(format!(
-            "{replica} applies entry {index}, `{}`",
-            escape_truncated(command)
-        ));
+        self.current_command =
+            Some(format!("{replica} applies entry {index}, `{}`", escape_truncated(command)));
     }
 
     /// Records or compares the effect after `replica` has applied the command at `index`.
@@ -175,22 +167,16 @@ impl<S: StateMachine> Comparison<S> {
         let state = (self.format_state)(machine);
         let Some(first_effect) = self.effects.get(&index) else {
             if let StateOwner::Node(node) = replica {
-                let effect = Effect {
-                    node,
-                    command: command.to_vec(),
-                    result: result.to_vec(),
-                    state,
-                };
+                let effect =
+                    Effect { node, command: command.to_vec(), result: result.to_vec(), state };
                 self.effects.insert(index, effect);
                 self.interrupted_entries.remove(&index);
             }
             return;
         };
         self.comparison_count += 1;
-        let entry_description = format!(
-            "entry {index}, `{}`",
-            escape_truncated(&first_effect.command)
-        );
+        let entry_description =
+            format!("entry {index}, `{}`", escape_truncated(&first_effect.command));
         if first_effect.result != result {
             fail(
                 replica,
@@ -243,12 +229,7 @@ impl<S: StateMachine> Comparison<S> {
         let Some((index, last_effect)) = self.effects.range(..next_index).next_back() else {
             return;
         };
-        if self
-            .interrupted_entries
-            .range(index.next()..next_index)
-            .next()
-            .is_some()
-        {
+        if self.interrupted_entries.range(index.next()..next_index).next().is_some() {
             return;
         }
         self.restore_count += 1;
@@ -282,25 +263,15 @@ impl<S: StateMachine> Comparison<S> {
         let replica = StateOwner::Restored(node, index);
         // The copy is not a node, so it must not crash.
         if let Err(error) = may_crash::without_crashes(|| copy.restore(machine.snapshot())) {
-            fail(
-                replica,
-                format!("{replica}: the snapshot is rejected: {error}"),
-            );
+            fail(replica, format!("{replica}: the snapshot is rejected: {error}"));
         }
         self.restore_count += 1;
         let (expected_state, state) = ((self.format_state)(machine), (self.format_state)(&copy));
         if expected_state != state {
             let difference = describe_difference(&expected_state, &state);
-            fail(
-                replica,
-                format!("node {node} and {replica} differ: {difference}"),
-            );
+            fail(replica, format!("node {node} and {replica} differ: {difference}"));
         }
-        RestoredCopy {
-            snapshot_index: index,
-            machine: copy,
-            _disks: make_machine,
-        }
+        RestoredCopy { snapshot_index: index, machine: copy, _disks: make_machine }
     }
 
     /// Compares a node's response to a query with that of its restored copy.
@@ -322,10 +293,7 @@ impl<S: StateMachine> Comparison<S> {
 /// Aborts the run by unwinding with a `Violation`. A state machine cannot return an error, and the
 /// payload tells this apart from its own panics.
 fn fail(replica: StateOwner, detail: String) -> ! {
-    resume_unwind(Box::new(Violation {
-        property: replica.property(),
-        detail,
-    }))
+    resume_unwind(Box::new(Violation { property: replica.property(), detail }))
 }
 
 /// Maximum bytes shown of a state, command or result.
@@ -344,11 +312,7 @@ fn quoted(bytes: &[u8]) -> String {
 
 /// Shows both states from shortly before their first difference.
 fn describe_difference(first_state: &[u8], other_state: &[u8]) -> String {
-    let common_prefix_len = first_state
-        .iter()
-        .zip(other_state)
-        .take_while(|(a, b)| a == b)
-        .count();
+    let common_prefix_len = first_state.iter().zip(other_state).take_while(|(a, b)| a == b).count();
     let excerpt_start = if first_state.len().max(other_state.len()) > SHOWN_BYTES_MAX {
         common_prefix_len.saturating_sub(SHOWN_BYTES_MAX / 3)
     } else {
@@ -356,10 +320,7 @@ fn describe_difference(first_state: &[u8], other_state: &[u8]) -> String {
     };
     let excerpt = |state: &[u8]| {
         let ellipsis = if excerpt_start > 0 { "…" } else { "" };
-        format!(
-            "`{ellipsis}{}`",
-            escape_truncated(state.get(excerpt_start..).unwrap_or_default())
-        )
+        format!("`{ellipsis}{}`", escape_truncated(state.get(excerpt_start..).unwrap_or_default()))
     };
     let hint = if is_reordered(first_state, other_state) {
         "; these are the same bytes in another order. If only the snapshot's order varies, as with a `HashMap`, use a \
@@ -367,11 +328,7 @@ fn describe_difference(first_state: &[u8], other_state: &[u8]) -> String {
     } else {
         ""
     };
-    format!(
-        "{} and {}{hint}",
-        excerpt(first_state),
-        excerpt(other_state)
-    )
+    format!("{} and {}{hint}", excerpt(first_state), excerpt(other_state))
 }
 
 fn is_reordered(first_state: &[u8], other_state: &[u8]) -> bool {

@@ -119,9 +119,7 @@ pub struct MachineTest<S> {
 
 impl<S> fmt::Debug for MachineTest<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MachineTest")
-            .field("settings", &self.settings)
-            .finish_non_exhaustive()
+        f.debug_struct("MachineTest").field("settings", &self.settings).finish_non_exhaustive()
     }
 }
 
@@ -220,11 +218,8 @@ impl<S: StateMachine + 'static> MachineTest<S> {
     {
         let make_machine = (self.disk_factory)();
         let disk_factory = self.can_copy_disks.then(|| Rc::clone(&self.disk_factory));
-        let comparison = Comparison::new(
-            Rc::clone(&make_machine),
-            disk_factory,
-            Rc::clone(&self.format_state),
-        );
+        let comparison =
+            Comparison::new(Rc::clone(&make_machine), disk_factory, Rc::clone(&self.format_state));
         let comparison = Rc::new(RefCell::new(comparison));
         let limits = draw_limits(seed);
         let shared_comparison = Rc::clone(&comparison);
@@ -309,11 +304,7 @@ impl<S: StateMachine + 'static> MachineTest<S> {
         A: Algorithm<Request = Request, Event = Event> + 'static,
     {
         let rerun = |settings: &Settings| self.run_with_settings::<A>(seed, settings);
-        let replay_text = format!(
-            "replay it with {} and the seeds {seed}..{}",
-            A::NAME,
-            seed + 1
-        );
+        let replay_text = format!("replay it with {} and the seeds {seed}..{}", A::NAME, seed + 1);
         let minimal_run = minimise(&self.settings, &rerun);
         let smallest_failure = minimal_run.as_ref().and_then(|minimal_run| {
             let violation = minimal_run.outcome.violation.as_ref()?;
@@ -343,11 +334,7 @@ fn draw_limits(seed: u64) -> Limits {
         snapshot_bytes: rng.within(30..=1_000) as usize,
         reads_anywhere: rng.one_in(1, 2),
         unrest: Churn {
-            every: if rng.one_in(1, 2) {
-                rng.within(5..=40)
-            } else {
-                0
-            },
+            every: if rng.one_in(1, 2) { rng.within(5..=40) } else { 0 },
             voters: false,
         },
         ..Limits::default()

@@ -72,10 +72,8 @@ impl<S: StateMachine> StateMachine for Replica<S> {
         self.last_applied_index = index;
         comparison.after_apply(owner, (index, command), result, &self.machine);
         if let Some(copy) = self.restored_copy.get_mut() {
-            let (owner, mut result) = (
-                StateOwner::Restored(self.node, copy.snapshot_index),
-                Vec::new(),
-            );
+            let (owner, mut result) =
+                (StateOwner::Restored(self.node, copy.snapshot_index), Vec::new());
             comparison.before_apply(owner, index, command);
             copy.machine.apply_into(index, command, &mut result);
             copy.machine.end_batch();
@@ -110,9 +108,7 @@ impl<S: StateMachine> StateMachine for Replica<S> {
     fn applied_result(&self, index: Index) -> Option<Bytes> {
         let stored_result = self.machine.applied_result(index);
         if let Some(result) = &stored_result {
-            self.comparison
-                .borrow_mut()
-                .check_stored_result(self.node, index, result);
+            self.comparison.borrow_mut().check_stored_result(self.node, index, result);
         }
         stored_result
     }

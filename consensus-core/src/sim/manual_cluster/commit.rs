@@ -21,11 +21,8 @@ impl<A: CommitProtocol> Cluster<A> {
     /// If the options are invalid.
     #[must_use]
     pub fn new(node_count: u16, options: &A::Options) -> Self {
-        let mut cluster = Self {
-            application: Self::resource_response,
-            keeps_history: false,
-            ..Self::default()
-        };
+        let mut cluster =
+            Self { application: Self::resource_response, keeps_history: false, ..Self::default() };
         cluster.bootstrap(node_count, options);
         cluster.settle();
         cluster
@@ -35,9 +32,7 @@ impl<A: CommitProtocol> Cluster<A> {
         match event.clone() {
             Event::Prepare { transaction, work } if !self.silent.contains(&node_id) => {
                 let vote = match self.refusing.contains(&node_id) {
-                    true => Vote::No {
-                        reason: "no".into(),
-                    },
+                    true => Vote::No { reason: "no".into() },
                     false => Vote::Yes { redo: work },
                 };
                 Some(Request::Vote { transaction, vote })
@@ -54,9 +49,7 @@ impl<A: CommitProtocol> Cluster<A> {
 
     /// Begins a transaction at node 1.
     pub fn begin(&mut self, token: u64, participants: &[u16]) {
-        let work = participants
-            .iter()
-            .map(|node| (NodeId(*node), Bytes::from_static(b"work")));
+        let work = participants.iter().map(|node| (NodeId(*node), Bytes::from_static(b"work")));
         let (token, work) = (Token(token), work.collect());
         self.ask(1, Request::Begin { token, work });
     }
@@ -65,31 +58,28 @@ impl<A: CommitProtocol> Cluster<A> {
     #[doc(alias = "client_response")]
     pub fn answer(&mut self, token: u64) -> Option<(Outcome, AbortReason)> {
         self.node(1).events.iter().find_map(|event| match event {
-            Event::Ended {
-                token: ended_token,
-                outcome,
-                reason,
-                ..
-            } if ended_token.0 == token => Some((*outcome, reason.clone())),
+            Event::Ended { token: ended_token, outcome, reason, .. } if ended_token.0 == token => {
+                Some((*outcome, reason.clone()))
+            }
             _ => None,
         })
     }
 
     /// The outcome delivered to the resource of `node_id` in this incarnation.
     pub fn outcome(&mut self, node_id: u16, transaction: Transaction) -> Option<Outcome> {
-        self.node(node_id)
-            .events
-            .iter()
-            .find_map(|event| match event {
-                Event::Commit {
-                    transaction: event_transaction,
-                    ..
-                } if *event_transaction == transaction => Some(Outcome::Commit),
-                Event::Abort {
-                    transaction: event_transaction,
-                } if *event_transaction == transaction => Some(Outcome::Abort),
-                _ => None,
-            })
+        self.node(node_id).events.iter().find_map(|event| match event {
+            Event::Commit { transaction: event_transaction, .. }
+                if *event_transaction == transaction =>
+            {
+                Some(Outcome::Commit)
+            }
+            Event::Abort { transaction: event_transaction }
+                if *event_transaction == transaction =>
+            {
+                Some(Outcome::Abort)
+            }
+            _ => None,
+        })
     }
 }
 
@@ -97,9 +87,5 @@ impl<A: CommitProtocol> Cluster<A> {
 #[must_use]
 #[doc(alias = "first_transaction")]
 pub const fn first(boot: u32) -> Transaction {
-    Transaction {
-        coordinator: NodeId(1),
-        boot: Boot(boot),
-        sequence: 1,
-    }
+    Transaction { coordinator: NodeId(1), boot: Boot(boot), sequence: 1 }
 }

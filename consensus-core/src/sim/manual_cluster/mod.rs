@@ -257,10 +257,7 @@ impl<A: Algorithm> Cluster<A> {
 
     /// Delivers the oldest message to `to`, if there is one.
     pub fn deliver_to(&mut self, to: u16) -> bool {
-        let position = self
-            .network
-            .iter()
-            .position(|(_, recipient, _)| *recipient == to);
+        let position = self.network.iter().position(|(_, recipient, _)| *recipient == to);
         if let Some(position) = position {
             let (from, to, message) = self.network.remove(position);
             self.receive(from, to, message);

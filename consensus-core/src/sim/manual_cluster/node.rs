@@ -72,9 +72,7 @@ impl<A: Algorithm> Node<A> {
         recover(1).or_else(|_| {
             // If the records are valid, take the first boot number that they have not used.
             let fallback_node = recover(Boot::OFFLINE.0)?;
-            Ok((2..Boot::OFFLINE.0)
-                .find_map(|boot| recover(boot).ok())
-                .unwrap_or(fallback_node))
+            Ok((2..Boot::OFFLINE.0).find_map(|boot| recover(boot).ok()).unwrap_or(fallback_node))
         })
     }
 
@@ -138,8 +136,7 @@ impl<A: Algorithm> Node<A> {
             events: &mut self.events,
             released_before: &mut self.released,
         };
-        self.stepper
-            .step(&mut self.protocol, now, inputs, &mut output);
+        self.stepper.step(&mut self.protocol, now, inputs, &mut output);
         let (_, _, records) = self.stepper.take_records();
         self.writes += usize::from(records.len() > 0);
         self.unsynced_records.extend(records);

@@ -106,11 +106,7 @@ impl<A: Algorithm> Cluster<A> {
         message_size: fn(&A::Message) -> usize,
     ) {
         self.transmit();
-        let link = SlowLink {
-            time_per_byte,
-            message_size,
-            idle_at: Time::ZERO,
-        };
+        let link = SlowLink { time_per_byte, message_size, idle_at: Time::ZERO };
         self.links.slow_links.insert((from, to), link);
     }
 

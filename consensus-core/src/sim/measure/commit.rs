@@ -64,10 +64,7 @@ impl<O: Clone> Laboratory<O> {
         let mut cost = Bill::default();
         world.take_told();
         let work = votes.iter().map(|(node, _)| (*node, Bytes::new()));
-        let begin_request = Request::Begin {
-            token: Token(1),
-            work: work.collect(),
-        };
+        let begin_request = Request::Begin { token: Token(1), work: work.collect() };
         let submit = |world: &mut World<A>, node: NodeId, request| {
             let node_index = usize::from(node.0) - 1;
             let result = world.input(node_index, Input::Request(request));
@@ -81,10 +78,9 @@ impl<O: Clone> Laboratory<O> {
                 let vote = votes.iter().find(|(voter, _)| *voter == node);
                 let elapsed = world.now().since(started_at);
                 let request = match (event, vote) {
-                    (Event::Prepare { transaction, .. }, Some((_, vote))) => Request::Vote {
-                        transaction,
-                        vote: vote.clone(),
-                    },
+                    (Event::Prepare { transaction, .. }, Some((_, vote))) => {
+                        Request::Vote { transaction, vote: vote.clone() }
+                    }
                     (Event::Commit { transaction, .. } | Event::Abort { transaction }, _) => {
                         cost.known = elapsed;
                         cost.messages_known = messages_before_now;
@@ -113,9 +109,7 @@ impl<O: Clone> Laboratory<O> {
         }
         let counts_after = counts_per_node(&world);
         let after_and_before = counts_after.iter().zip(counts_before);
-        cost.counts = after_and_before
-            .map(|(after, before)| after.since(before))
-            .collect();
+        cost.counts = after_and_before.map(|(after, before)| after.since(before)).collect();
         Ok(cost)
     }
 }

@@ -68,15 +68,10 @@ fn run_counting_leader_changes<A: Algorithm>(
     let end_time = world.now() + duration;
     let leader_by_node = |world: &World<A>| -> alloc::vec::Vec<_> {
         let nodes = world.members().iter();
-        nodes
-            .map(|node| world.protocol(node).and_then(A::leader))
-            .collect()
+        nodes.map(|node| world.protocol(node).and_then(A::leader)).collect()
     };
     let (mut previous_leaders, mut change_count) = (leader_by_node(world), 0);
-    while world
-        .next()
-        .is_some_and(|next_event_at| next_event_at <= end_time)
-    {
+    while world.next().is_some_and(|next_event_at| next_event_at <= end_time) {
         world.step().map_err(|e| e.to_string())?;
         let current_leaders = leader_by_node(world);
         change_count += current_leaders

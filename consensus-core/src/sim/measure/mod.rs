@@ -107,10 +107,7 @@ impl<O: Clone> Laboratory<O> {
             world.start(node_index).map_err(|e| e.to_string())?;
         }
         let settled_at = world.now() + self.settle;
-        while world
-            .next()
-            .is_some_and(|next_event_at| next_event_at <= settled_at)
-        {
+        while world.next().is_some_and(|next_event_at| next_event_at <= settled_at) {
             world.step().map_err(|e| e.to_string())?;
         }
         world.env.now = world.env.now.max(settled_at.as_nanos());
@@ -133,16 +130,10 @@ impl<O: Clone> Laboratory<O> {
         // Rerun with syncs longer by an amount too small to reorder events. The added latency
         // counts the syncs on the critical path.
         let extra_sync_time = (self.delay / 1_000).max(Duration::from_nanos(1));
-        let slower_laboratory = Self {
-            sync: self.sync + extra_sync_time,
-            ..self.clone()
-        };
+        let slower_laboratory = Self { sync: self.sync + extra_sync_time, ..self.clone() };
         let slower_decision = slower_laboratory.measure_once::<A>(node, request, is_decision)?;
         let sequential_writes = |baseline_cost: Cost, slower_cost: Cost| {
-            (slower_cost
-                .latency
-                .saturating_sub(baseline_cost.latency)
-                .as_nanos()
+            (slower_cost.latency.saturating_sub(baseline_cost.latency).as_nanos()
                 / extra_sync_time.as_nanos()) as u64
         };
         decision.asked.sequential_writes = sequential_writes(decision.asked, slower_decision.asked);
@@ -158,10 +149,7 @@ impl<O: Clone> Laboratory<O> {
         is_decision: &dyn Fn(&A::Event) -> bool,
     ) -> Result<Decision, String> {
         let mut world = self.world::<A>()?;
-        let node_index = world
-            .members()
-            .position(node)
-            .ok_or_else(|| format!("no node {node}"))?;
+        let node_index = world.members().position(node).ok_or_else(|| format!("no node {node}"))?;
         let (started_at, counts_before) = (world.now(), world.counts());
         let deadline = started_at + DECISION_TIMEOUT;
         let cost_so_far = |world: &World<A>, counts: Counts| Cost {
@@ -177,9 +165,7 @@ impl<O: Clone> Laboratory<O> {
         if let Some(events) = &mut world.recorded_events {
             events.clear();
         }
-        world
-            .input(node_index, Input::Request(request.clone()))
-            .map_err(|e| e.to_string())?;
+        world.input(node_index, Input::Request(request.clone())).map_err(|e| e.to_string())?;
         loop {
             for (reporter, event) in world.recorded_events.take().unwrap_or_default() {
                 if let Some(reporter_index) = world.members().position(reporter)
@@ -201,10 +187,8 @@ impl<O: Clone> Laboratory<O> {
             }
             counts = world.counts();
             if world.now() > deadline || world.step().map_err(|e| e.to_string())? == Step::Idle {
-                let undecided_count = has_learned
-                    .iter()
-                    .filter(|has_learned| !**has_learned)
-                    .count();
+                let undecided_count =
+                    has_learned.iter().filter(|has_learned| !**has_learned).count();
                 return Err(format!(
                     "{undecided_count} nodes know nothing after {:?}",
                     DECISION_TIMEOUT
@@ -222,10 +206,7 @@ impl<O: Clone> Laboratory<O> {
         counts_before: Counts,
     ) -> Result<Counts, String> {
         let end_time = world.now() + 4 * (self.delay + self.sync);
-        while world
-            .next()
-            .is_some_and(|next_event_at| next_event_at <= end_time)
-        {
+        while world.next().is_some_and(|next_event_at| next_event_at <= end_time) {
             world.step().map_err(|e| e.to_string())?;
         }
         Ok(world.counts().since(counts_before))
@@ -300,20 +281,14 @@ impl<O: Clone> Duel<O> {
         let timeout = self.delay * u32::try_from(self.cutoff).unwrap_or(u32::MAX);
         let mut decided_after = None;
         while decided_after.is_none()
-            && world
-                .next()
-                .is_some_and(|next_event_at| next_event_at <= Time::ZERO + timeout)
+            && world.next().is_some_and(|next_event_at| next_event_at <= Time::ZERO + timeout)
         {
             if let Step::Called(proposer) = world.step().map_err(|e| e.to_string())? {
                 let node_index = proposer as usize;
                 let input = Input::Request(make_request(NodeId(node_index as u16 + 1)));
                 world.input(node_index, input).map_err(|e| e.to_string())?;
             }
-            let events = world
-                .recorded_events
-                .as_mut()
-                .map(core::mem::take)
-                .unwrap_or_default();
+            let events = world.recorded_events.as_mut().map(core::mem::take).unwrap_or_default();
             if events.iter().any(|(_, event)| is_decision(event)) {
                 decided_after = Some(world.now().since(Time::ZERO));
             }

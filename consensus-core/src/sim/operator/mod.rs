@@ -236,11 +236,7 @@ impl Operator {
     }
 
     fn next_restore_action(&mut self, view: &GroupView<'_>) -> Option<Action> {
-        if self
-            .turns_until_restore
-            .take_if(|turns| *turns == 0)
-            .is_some()
-        {
+        if self.turns_until_restore.take_if(|turns| *turns == 0).is_some() {
             self.maintenance_turns_left = TIMEOUT_TURNS;
         }
         self.turns_until_restore = self.turns_until_restore.map(|turns| turns - 1);
@@ -257,11 +253,8 @@ impl Operator {
 
     /// The group was restored: it has new members and new disks.
     pub(super) fn on_restored(&mut self) {
-        (
-            self.maintenance_turns_left,
-            self.turns_until_restore,
-            self.has_uncertain_change,
-        ) = (0, None, false);
+        (self.maintenance_turns_left, self.turns_until_restore, self.has_uncertain_change) =
+            (0, None, false);
         self.readmissions.clear();
         self.counts.restored += 1;
     }
@@ -270,16 +263,12 @@ impl Operator {
     fn choose_action(&mut self, view: &GroupView<'_>) -> Option<Action> {
         let node_index = self.rng.below(view.nodes.len() as u64) as usize;
         let node = &view.nodes[node_index];
-        let is_member = view
-            .newest_rosters()
-            .iter()
-            .any(|roster| view.is_member(node_index, roster));
+        let is_member =
+            view.newest_rosters().iter().any(|roster| view.is_member(node_index, roster));
         if self.allowed_actions.loses_disks && self.rng.below(self.disk_loss_one_in) == 0 {
             // A node that has left comes back by the same steps.
-            let has_no_readmission = self
-                .readmissions
-                .iter()
-                .all(|readmission| readmission.node_index != node_index);
+            let has_no_readmission =
+                self.readmissions.iter().all(|readmission| readmission.node_index != node_index);
             let is_or_was_member = is_member || node.is_destroyed;
             let may_begin_readmission =
                 self.allowed_actions.mixes_procedures || self.readmissions.is_empty();
@@ -294,8 +283,7 @@ impl Operator {
                 let is_available = |other_index: usize| {
                     other_index != node_index && !view.nodes[other_index].is_held_down
                 };
-                view.has_quorums(&is_available)
-                    .then_some(Action::HoldDown(node_index))
+                view.has_quorums(&is_available).then_some(Action::HoldDown(node_index))
             }
             // A node that the group needs returns soon. Any other may miss several memberships.
             1..=4 if node.is_held_down && is_member => {
@@ -317,9 +305,7 @@ impl Operator {
         let roster = self.rng.pick(&newest_rosters)?;
         let nodes_where = |predicate: &dyn Fn(usize, NodeId) -> bool| -> Vec<usize> {
             let has_no_readmission = |node_index: &usize| {
-                self.readmissions
-                    .iter()
-                    .all(|readmission| readmission.node_index != *node_index)
+                self.readmissions.iter().all(|readmission| readmission.node_index != *node_index)
             };
             let node_indexes = (0..view.nodes.len()).filter(has_no_readmission);
             node_indexes
@@ -354,10 +340,7 @@ impl Operator {
         let supports_joint = self.kind != NodeKind::Shards;
         let changes = match self.rng.below(12) {
             0 => {
-                return Some(Action::Manage(
-                    self.pick_target(view)?,
-                    Manage::Transfer(None),
-                ));
+                return Some(Action::Manage(self.pick_target(view)?, Manage::Transfer(None)));
             }
             // The voter already leads: nothing would be transferred.
             1 if voter == view.leader || !supports_joint => return None,
@@ -400,9 +383,7 @@ impl Operator {
         view: &GroupView<'_>,
         changes: Vec<MemberChange>,
     ) -> Option<Action> {
-        let node_index = self
-            .pick_target(view)
-            .filter(|_| view.keeps_quorum_after(&changes))?;
+        let node_index = self.pick_target(view).filter(|_| view.keeps_quorum_after(&changes))?;
         Some(Action::Manage(node_index, Manage::Change(changes)))
     }
 
@@ -446,12 +427,9 @@ impl Operator {
             _ => ReadmissionMode::StartAfterAdding,
         };
         self.counts.disks_lost += u64::from(
-            view.newest_rosters()
-                .iter()
-                .any(|roster| view.is_member(node_index, roster)),
+            view.newest_rosters().iter().any(|roster| view.is_member(node_index, roster)),
         );
-        self.readmissions
-            .retain(|readmission| readmission.node_index != node_index);
+        self.readmissions.retain(|readmission| readmission.node_index != node_index);
         let mut readmission = Readmission::new(node_index, mode);
         let ReadmissionAction::Act(action) = readmission.next_action(view, new_disk_id) else {
             unreachable!("a readmission begins with the loss of a disk");
@@ -467,9 +445,8 @@ impl Operator {
         id: CallId,
         response: &Answer,
     ) -> ResponseEffect {
-        let Some(pending_request) = self
-            .pending_request
-            .take_if(|pending_request| pending_request.id == id)
+        let Some(pending_request) =
+            self.pending_request.take_if(|pending_request| pending_request.id == id)
         else {
             return ResponseEffect::default();
         };
@@ -483,10 +460,7 @@ impl Operator {
         };
         self.has_uncertain_change =
             !is_done && (self.has_uncertain_change || *response == Answer::Unknown);
-        let mut effect = ResponseEffect {
-            is_settled: is_done,
-            action: None,
-        };
+        let mut effect = ResponseEffect { is_settled: is_done, action: None };
         let mut readmissions = self.readmissions.iter();
         if let Some(position) = readmissions
             .position(|readmission| Some(readmission.node_index) == pending_request.readmitted_node)

@@ -52,12 +52,7 @@ pub(super) struct Readmission {
 
 impl Readmission {
     pub(super) fn new(node_index: usize, mode: ReadmissionMode) -> Self {
-        Self {
-            node_index,
-            mode,
-            step: ReadmissionStep::Format,
-            new_disk_id: DiskId::default(),
-        }
+        Self { node_index, mode, step: ReadmissionStep::Format, new_disk_id: DiskId::default() }
     }
 
     /// `new_disk_id` is an ID for the next disk.
@@ -122,9 +117,8 @@ impl Readmission {
             // Either an earlier attempt succeeded, or the node that was asked is behind.
             (ReadmissionStep::Promote, _) if is_impossible => {
                 let newest_rosters = view.newest_rosters();
-                let mut rosters_with_node = newest_rosters
-                    .iter()
-                    .filter(|roster| roster.members.find(node).is_some());
+                let mut rosters_with_node =
+                    newest_rosters.iter().filter(|roster| roster.members.find(node).is_some());
                 let is_this_node = |member: &Member| member.node == node;
                 return rosters_with_node
                     .all(|roster| !roster.members.learners.iter().any(is_this_node));

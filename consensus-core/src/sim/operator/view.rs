@@ -34,10 +34,7 @@ impl GroupView<'_> {
     pub(in crate::sim) fn newest_rosters(&self) -> Vec<&Roster> {
         let mut newest_rosters: Vec<&Roster> = Vec::new();
         for roster in self.nodes.iter().flat_map(|node| &node.rosters) {
-            match newest_rosters
-                .iter_mut()
-                .find(|known_roster| known_roster.log == roster.log)
-            {
+            match newest_rosters.iter_mut().find(|known_roster| known_roster.log == roster.log) {
                 Some(known_roster) if known_roster.committed < roster.committed => {
                     *known_roster = roster
                 }
@@ -97,24 +94,18 @@ impl GroupView<'_> {
     /// Whether any membership that may decide lists the node with its current disk.
     pub(in crate::sim) fn may_be_member(&self, node_index: usize) -> bool {
         let (node, mut memberships) = (&self.nodes[node_index], self.memberships.iter());
-        memberships.any(|membership| {
-            node.disk
-                .is_in(node.id, membership.index, &membership.members)
-        })
+        memberships
+            .any(|membership| node.disk.is_in(node.id, membership.index, &membership.members))
     }
 
     /// Whether every membership of the node's own logs lists it with its current disk.
     pub(in crate::sim) fn is_member_everywhere(&self, node_index: usize) -> bool {
         let node = &self.nodes[node_index];
         let is_of_own_log = |membership: &&SeenMembership| {
-            node.rosters
-                .iter()
-                .any(|own_roster| own_roster.log == membership.log)
+            node.rosters.iter().any(|own_roster| own_roster.log == membership.log)
         };
         let mut own_memberships = self.memberships.iter().filter(is_of_own_log);
-        own_memberships.all(|membership| {
-            node.disk
-                .is_in(node.id, membership.index, &membership.members)
-        })
+        own_memberships
+            .all(|membership| node.disk.is_in(node.id, membership.index, &membership.members))
     }
 }

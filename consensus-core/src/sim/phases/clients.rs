@@ -14,10 +14,7 @@ use bytes::Bytes;
 impl PhaseRunner<'_> {
     pub(super) fn schedule_client(&mut self, client: usize, mean_delay_nanos: u64) {
         let due_at = self.world.now + 1 + self.rng.exponential(mean_delay_nanos);
-        self.world.call_at(
-            Time::from_nanos(due_at),
-            Callback::Client(client as u32).encode(),
-        );
+        self.world.call_at(Time::from_nanos(due_at), Callback::Client(client as u32).encode());
     }
 
     pub(super) fn pick_node(&mut self) -> usize {
@@ -52,11 +49,7 @@ impl PhaseRunner<'_> {
         }
         let body = match self.phase {
             Phase::Safety if self.operations_left == 0 => {
-                if self
-                    .clients
-                    .iter()
-                    .all(|client| client.pending_call.is_none())
-                {
+                if self.clients.iter().all(|client| client.pending_call.is_none()) {
                     self.phase = Phase::Lingering;
                 }
                 return Ok(());
@@ -104,22 +97,15 @@ impl PhaseRunner<'_> {
         (client_state.sequence, client_state.body) = (sequence, body.clone());
         client_state.pending_call = Some((id, client_state.node_index));
         let node_index = client_state.node_index;
-        let call = Call {
-            id,
-            client: ClientId(client as u128 + 1),
-            sequence: Sequence(sequence),
-            body,
-        };
+        let call =
+            Call { id, client: ClientId(client as u128 + 1), sequence: Sequence(sequence), body };
         // After the safety phase, no client times out before a protocol has had time to retry.
         let timeout_nanos = match self.phase {
             Phase::Safety => self.client_config.timeout_nanos,
             _ => self.client_config.timeout_nanos.max(5_000 * NANOS_PER_MS),
         };
         let due_at = Time::from_nanos(self.world.now + timeout_nanos);
-        self.world.call_at(
-            due_at,
-            Callback::Timeout(client as u32, self.call_count).encode(),
-        );
+        self.world.call_at(due_at, Callback::Timeout(client as u32, self.call_count).encode());
         let must_respond = self.has_sessions && self.core_nodes.contains(&node_index);
         let is_read_only = must_respond && self.world.only_reads(node_index, &call);
         if !self.world.call(node_index, call)? {
@@ -172,10 +158,7 @@ impl PhaseRunner<'_> {
             }
             let client = (id.0 & 0xffff) as usize;
             // Ignore it if the client has abandoned the call.
-            if self.clients[client]
-                .pending_call
-                .is_some_and(|(pending_id, _)| pending_id == id)
-            {
+            if self.clients[client].pending_call.is_some_and(|(pending_id, _)| pending_id == id) {
                 self.on_response(client, &response);
             }
         }
@@ -284,8 +267,7 @@ impl PhaseRunner<'_> {
         let bodies = self.workload.closing();
         for body in bodies.iter().rev() {
             let node_indexes = self.core_nodes.iter().rev();
-            self.closing_calls
-                .extend(node_indexes.map(|node_index| (*node_index, body.clone())));
+            self.closing_calls.extend(node_indexes.map(|node_index| (*node_index, body.clone())));
         }
         self.next_closing_call();
     }

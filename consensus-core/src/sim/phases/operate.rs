@@ -58,11 +58,8 @@ pub(in crate::sim) fn choose_core(
     }
     while !untried_nodes.is_empty() {
         let node_index = untried_nodes.swap_remove(rng.below(untried_nodes.len() as u64) as usize);
-        let smaller_core: Vec<_> = core_nodes
-            .iter()
-            .copied()
-            .filter(|other_index| *other_index != node_index)
-            .collect();
+        let smaller_core: Vec<_> =
+            core_nodes.iter().copied().filter(|other_index| *other_index != node_index).collect();
         if has_quorums(&smaller_core) {
             core_nodes = smaller_core;
         }
@@ -94,9 +91,7 @@ impl PhaseRunner<'_> {
         let Some(operator) = &mut self.operator else {
             return Ok(());
         };
-        let action = with_view(&*self.world, &mut |view| {
-            operator.take_turn(view, id, new_disk_id)
-        });
+        let action = with_view(&*self.world, &mut |view| operator.take_turn(view, id, new_disk_id));
         self.world.refuses_calls = operator.rejects_clients();
         action.map_or(Ok(()), |action| self.execute(action, id))
     }
@@ -106,28 +101,19 @@ impl PhaseRunner<'_> {
         id: CallId,
         response: &Answer,
     ) -> Result<(), Violation> {
-        let Some(operator) = self
-            .operator
-            .as_mut()
-            .filter(|_| self.phase < Phase::Liveness)
-        else {
+        let Some(operator) = self.operator.as_mut().filter(|_| self.phase < Phase::Liveness) else {
             return Ok(());
         };
         let kind = operator.kind;
-        let effect = with_view(&*self.world, &mut |view| {
-            operator.on_response(view, id, response)
-        });
+        let effect = with_view(&*self.world, &mut |view| operator.on_response(view, id, response));
         if effect.is_settled
             && let Answer::Done(body) = response
         {
             let change_index = Index::take(&mut Decoder::new(body.clone())).unwrap_or_default();
             // The response for shards is the sum of their indexes.
-            self.world
-                .settle_memberships((kind != NodeKind::Shards).then_some(change_index));
+            self.world.settle_memberships((kind != NodeKind::Shards).then_some(change_index));
         }
-        effect
-            .action
-            .map_or(Ok(()), |action| self.execute(action, id))
+        effect.action.map_or(Ok(()), |action| self.execute(action, id))
     }
 
     /// Executes `action`. If it sends a request, `id` is the call ID.
@@ -147,19 +133,13 @@ impl PhaseRunner<'_> {
             Action::LoseDisk(node_index) => self.lose_disk(node_index)?,
             Action::Destroy(node_index) => world.destroy(node_index),
             Action::Replace(node_index, disk) => {
-                let last_membership = world
-                    .identities
-                    .iter()
-                    .flat_map(|identities| identities.memberships.last());
+                let last_membership =
+                    world.identities.iter().flat_map(|identities| identities.memberships.last());
                 let contacts: Vec<NodeId> = last_membership
                     .flat_map(|last_membership| last_membership.members.nodes())
                     .collect();
                 let all_nodes = world.nodes.iter().map(|node| node.id);
-                let contacts = if contacts.len() > 1 {
-                    contacts
-                } else {
-                    all_nodes.collect()
-                };
+                let contacts = if contacts.len() > 1 { contacts } else { all_nodes.collect() };
                 if !world.shares_machines {
                     world.nodes[node_index].is_held_down = false;
                 }
@@ -194,9 +174,7 @@ impl PhaseRunner<'_> {
 
     pub(in crate::sim) fn can_lose_disk(&self, node_index: usize) -> bool {
         let can_lose_disk = |operator: &Operator| {
-            with_view(&*self.world, &mut |view| {
-                operator.can_lose_disk(view, node_index)
-            })
+            with_view(&*self.world, &mut |view| operator.can_lose_disk(view, node_index))
         };
         self.operator.as_ref().is_some_and(can_lose_disk)
     }
@@ -206,14 +184,9 @@ impl PhaseRunner<'_> {
         let Some(operator) = &mut self.operator else {
             return Ok(());
         };
-        let action = with_view(&*self.world, &mut |view| {
-            operator.lose_disk(view, node_index, new_disk_id)
-        });
-        *self
-            .faults
-            .injected_counts
-            .entry(FaultKind::Wipe)
-            .or_default() += 1;
+        let action =
+            with_view(&*self.world, &mut |view| operator.lose_disk(view, node_index, new_disk_id));
+        *self.faults.injected_counts.entry(FaultKind::Wipe).or_default() += 1;
         self.execute(action, CallId::default())
     }
 
@@ -240,10 +213,8 @@ impl PhaseRunner<'_> {
         self.heal(core_nodes)?;
         // Clients call only members. A machine with shards serves calls itself, which requires that
         // its peers accept its disk in all shards.
-        let has_shards = self
-            .operator
-            .as_ref()
-            .is_some_and(|operator| operator.kind == NodeKind::Shards);
+        let has_shards =
+            self.operator.as_ref().is_some_and(|operator| operator.kind == NodeKind::Shards);
         let mut serving_nodes = self.core_nodes.clone();
         with_view(&*self.world, &mut |view| {
             serving_nodes.retain(|node_index| match has_shards {
@@ -283,10 +254,7 @@ impl PhaseRunner<'_> {
         self.phase = Phase::CatchingUp;
         self.catch_up_targets = with_view(&*self.world, &mut |view| {
             let newest_rosters = view.newest_rosters();
-            newest_rosters
-                .iter()
-                .map(|roster| (roster.log, roster.committed))
-                .collect()
+            newest_rosters.iter().map(|roster| (roster.log, roster.committed)).collect()
         });
     }
 
@@ -294,16 +262,12 @@ impl PhaseRunner<'_> {
     fn describe_lagging_member(&self) -> Option<String> {
         with_view(&*self.world, &mut |view| {
             for newest_roster in view.newest_rosters() {
-                let target_index = self
-                    .catch_up_targets
-                    .iter()
-                    .find(|(log, _)| *log == newest_roster.log);
+                let target_index =
+                    self.catch_up_targets.iter().find(|(log, _)| *log == newest_roster.log);
                 let target_index = target_index.map_or(Index::ZERO, |(_, index)| *index);
                 for (node_index, node) in view.nodes.iter().enumerate() {
-                    let own_roster = node
-                        .rosters
-                        .iter()
-                        .find(|own_roster| own_roster.log == newest_roster.log);
+                    let own_roster =
+                        node.rosters.iter().find(|own_roster| own_roster.log == newest_roster.log);
                     if let Some(own_roster) =
                         own_roster.filter(|own_roster| own_roster.committed < target_index)
                         && view.is_member(node_index, newest_roster)
@@ -333,20 +297,12 @@ impl PhaseRunner<'_> {
                 .filter(|node_index| view.nodes[*node_index].disk.is_initial());
             let newest_rosters = view.newest_rosters();
             let mut remaining_initial_members = initial_nodes.filter(|node_index| {
-                newest_rosters
-                    .iter()
-                    .any(|roster| view.is_member(*node_index, roster))
+                newest_rosters.iter().any(|roster| view.is_member(*node_index, roster))
             });
             remaining_initial_members.next().is_none()
         }));
-        match self
-            .describe_lagging_member()
-            .filter(|_| self.must_make_progress)
-        {
-            Some(detail) => Err(Violation {
-                property: PROPERTY,
-                detail,
-            }),
+        match self.describe_lagging_member().filter(|_| self.must_make_progress) {
+            Some(detail) => Err(Violation { property: PROPERTY, detail }),
             None => Ok(Some((PROPERTY, self.catch_up_targets.len() as u64))),
         }
     }

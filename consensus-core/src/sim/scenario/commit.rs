@@ -65,23 +65,15 @@ fn parse_outcome(word: &str) -> Result<Outcome, String> {
 
 fn parse_vote(word: &[u8]) -> Option<Vote> {
     match word {
-        b"yes" => Some(Vote::Yes {
-            redo: Bytes::from_static(b"redo"),
-        }),
-        b"no" => Some(Vote::No {
-            reason: Bytes::from_static(b"cannot"),
-        }),
+        b"yes" => Some(Vote::Yes { redo: Bytes::from_static(b"redo") }),
+        b"no" => Some(Vote::No { reason: Bytes::from_static(b"cannot") }),
         b"readonly" => Some(Vote::ReadOnly),
         _ => None,
     }
 }
 
 fn ensure(condition: bool, error: &str) -> Result<(), String> {
-    if condition {
-        Ok(())
-    } else {
-        Err(error.to_string())
-    }
+    if condition { Ok(()) } else { Err(error.to_string()) }
 }
 
 impl CommitWords {
@@ -118,8 +110,7 @@ impl CommitWords {
             ));
         }
         let token = self.new_token(node);
-        self.name_by_token
-            .insert(token, transaction_name.to_string());
+        self.name_by_token.insert(token, transaction_name.to_string());
         Ok((node, Request::Begin { token, work }))
     }
 
@@ -161,10 +152,7 @@ impl CommitWords {
             ["decide", node, name, outcome_word] => {
                 let request = transaction_named(name).and_then(|transaction| {
                     let outcome = parse_outcome(outcome_word)?;
-                    Ok(Request::DecideByHand {
-                        transaction,
-                        outcome,
-                    })
+                    Ok(Request::DecideByHand { transaction, outcome })
                 });
                 request_at(node, request)
             }
@@ -190,8 +178,7 @@ impl CommitWords {
         self.blocked_transactions.remove(&(transaction, node));
         self.outcomes.insert((transaction, node), outcome);
         let kept = Kept::Log;
-        self.pending_replies
-            .push((node, Request::Done { transaction, kept }));
+        self.pending_replies.push((node, Request::Done { transaction, kept }));
     }
 
     fn on_response(&mut self, node: NodeId, token: Token, response_kind: &'static str) {
@@ -205,23 +192,15 @@ impl CommitWords {
         outcome_word: &str,
         at_node: Option<NodeId>,
     ) -> Result<(), String> {
-        let (transaction, outcome) = (
-            self.find_transaction(transaction_name)?,
-            parse_outcome(outcome_word)?,
-        );
-        let outcomes = self
-            .outcomes
-            .iter()
-            .filter(|((known_transaction, node), _)| {
-                *known_transaction == transaction && at_node.is_none_or(|at_node| at_node == *node)
-            });
+        let (transaction, outcome) =
+            (self.find_transaction(transaction_name)?, parse_outcome(outcome_word)?);
+        let outcomes = self.outcomes.iter().filter(|((known_transaction, node), _)| {
+            *known_transaction == transaction && at_node.is_none_or(|at_node| at_node == *node)
+        });
         let mut has_outcome = false;
         for ((_, node), actual_outcome) in outcomes {
             if *actual_outcome != outcome {
-                return Err(format!(
-                    "{} was told {actual_outcome:?}",
-                    trace::name(*node)
-                ));
+                return Err(format!("{} was told {actual_outcome:?}", trace::name(*node)));
             }
             has_outcome = true;
         }
@@ -234,18 +213,14 @@ impl CommitWords {
         at_node: Option<NodeId>,
     ) -> Result<(), String> {
         let transaction = self.find_transaction(transaction_name)?;
-        let mut outcomes = self
-            .outcomes
-            .iter()
-            .filter(|((known_transaction, node), _)| {
-                *known_transaction == transaction && at_node.is_none_or(|at_node| at_node == *node)
-            });
+        let mut outcomes = self.outcomes.iter().filter(|((known_transaction, node), _)| {
+            *known_transaction == transaction && at_node.is_none_or(|at_node| at_node == *node)
+        });
         match outcomes.next() {
             None => Ok(()),
-            Some(((_, node), actual_outcome)) => Err(format!(
-                "{} was told {actual_outcome:?}",
-                trace::name(*node)
-            )),
+            Some(((_, node), actual_outcome)) => {
+                Err(format!("{} was told {actual_outcome:?}", trace::name(*node)))
+            }
         }
     }
 
@@ -295,10 +270,7 @@ where
             }
             Event::Prepare { transaction, work } => {
                 let vote = parse_vote(work);
-                if vote
-                    .as_ref()
-                    .is_none_or(|vote| matches!(vote, Vote::Yes { .. }))
-                {
+                if vote.as_ref().is_none_or(|vote| matches!(vote, Vote::Yes { .. })) {
                     self.locked_transactions.insert((*transaction, node));
                 }
                 let transaction = *transaction;
@@ -322,10 +294,9 @@ where
             }
             Event::Forgotten { token, .. } => self.on_response(node, *token, "forgotten"),
             // Not a response to one request: none of the node's pending requests will get one.
-            Event::Rejected {
-                token: COORDINATOR_MOVED,
-                ..
-            } => self.pending_requests.retain(|_, at_node| *at_node != node),
+            Event::Rejected { token: COORDINATOR_MOVED, .. } => {
+                self.pending_requests.retain(|_, at_node| *at_node != node)
+            }
             Event::Rejected { token, .. } => self.on_response(node, *token, "rejected"),
             Event::InDoubt { token, .. } => self.on_response(node, *token, "listed"),
             Event::Blocked { transaction, .. } => {
@@ -335,10 +306,8 @@ where
                 self.damaged_transactions.insert((*transaction, node));
             }
             Event::Restore { .. } => {
-                for transaction_and_node in self
-                    .earlier_commits
-                    .iter()
-                    .filter(|(_, at_node)| *at_node == node)
+                for transaction_and_node in
+                    self.earlier_commits.iter().filter(|(_, at_node)| *at_node == node)
                 {
                     self.outcomes.insert(*transaction_and_node, Outcome::Commit);
                 }
@@ -352,10 +321,8 @@ where
 
     fn crashed(&mut self, node: NodeId) {
         self.pending_requests.retain(|_, at_node| *at_node != node);
-        self.locked_transactions
-            .retain(|(_, at_node)| *at_node != node);
-        self.blocked_transactions
-            .retain(|(_, at_node)| *at_node != node);
+        self.locked_transactions.retain(|(_, at_node)| *at_node != node);
+        self.blocked_transactions.retain(|(_, at_node)| *at_node != node);
     }
 
     fn restarted(&mut self, node: NodeId) {
@@ -402,27 +369,15 @@ where
             ["locked", node, name] => {
                 expect_in(&self.locked_transactions, node, name, true, "it holds none")
             }
-            ["free", node, name] => expect_in(
-                &self.locked_transactions,
-                node,
-                name,
-                false,
-                "it holds locks",
-            ),
-            ["blocked", node, name] => expect_in(
-                &self.blocked_transactions,
-                node,
-                name,
-                true,
-                "it has not said so",
-            ),
-            ["damage", node, name] => expect_in(
-                &self.damaged_transactions,
-                node,
-                name,
-                true,
-                "none was reported",
-            ),
+            ["free", node, name] => {
+                expect_in(&self.locked_transactions, node, name, false, "it holds locks")
+            }
+            ["blocked", node, name] => {
+                expect_in(&self.blocked_transactions, node, name, true, "it has not said so")
+            }
+            ["damage", node, name] => {
+                expect_in(&self.damaged_transactions, node, name, true, "none was reported")
+            }
             _ => return None,
         })
     }

@@ -25,9 +25,7 @@ pub struct Corpus<A: Algorithm, W> {
 
 impl<A: Algorithm, W> fmt::Debug for Corpus<A, W> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Corpus")
-            .field("directory", &self.directory)
-            .finish_non_exhaustive()
+        f.debug_struct("Corpus").field("directory", &self.directory).finish_non_exhaustive()
     }
 }
 
@@ -36,11 +34,7 @@ impl<A: Algorithm, W: Words<A>> Corpus<A, W> {
     /// step.
     #[must_use]
     pub fn new(crate_root: &str, set_option: SetOption<A::Options>) -> Self {
-        Self {
-            directory: Path::new(crate_root).join("testdata"),
-            set_option,
-            words: PhantomData,
-        }
+        Self { directory: Path::new(crate_root).join("testdata"), set_option, words: PhantomData }
     }
 
     fn scenario_path(&self, name: &str) -> PathBuf {
@@ -51,10 +45,7 @@ impl<A: Algorithm, W: Words<A>> Corpus<A, W> {
     ///
     /// # Panics
     /// If the transcript differs or the scenario fails.
-    #[allow(
-        clippy::must_use_candidate,
-        reason = "most tests want no more than that it passes"
-    )]
+    #[allow(clippy::must_use_candidate, reason = "most tests want no more than that it passes")]
     pub fn check(&self, name: &str) -> Transcript {
         let should_update = std::env::var_os("UPDATE_EXPECT").is_some();
         let play = |text: &str| play_with::<A, W>(text, &self.set_option);

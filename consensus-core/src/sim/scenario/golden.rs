@@ -54,17 +54,12 @@ pub fn golden(
     play: impl FnOnce(&str) -> Result<Transcript, ScenarioError>,
 ) -> Result<Transcript, GoldenError> {
     let file_name = || format!("{}", file.display());
-    let file_error = |error| GoldenError::File {
-        file: file_name(),
-        error,
-    };
+    let file_error = |error| GoldenError::File { file: file_name(), error };
     let text = fs::read_to_string(file).map_err(file_error)?;
     let (script, expected_transcript) =
         text.split_once("\n----\n").unwrap_or((text.trim_end(), ""));
-    let transcript = play(script).map_err(|error| GoldenError::Scenario {
-        file: file_name(),
-        error,
-    })?;
+    let transcript =
+        play(script).map_err(|error| GoldenError::Scenario { file: file_name(), error })?;
     let actual_transcript = format!("{transcript}");
     if expected_transcript == actual_transcript {
         return Ok(transcript);
@@ -73,20 +68,12 @@ pub fn golden(
         fs::write(file, format!("{script}\n----\n{actual_transcript}")).map_err(file_error)?;
         return Ok(transcript);
     }
-    let line_count = expected_transcript
-        .lines()
-        .count()
-        .max(actual_transcript.lines().count());
+    let line_count = expected_transcript.lines().count().max(actual_transcript.lines().count());
     let first_differing_line = (0..line_count)
         .find(|i| expected_transcript.lines().nth(*i) != actual_transcript.lines().nth(*i))
         .unwrap_or(0);
-    let differing_line = |text: &str| {
-        String::from(
-            text.lines()
-                .nth(first_differing_line)
-                .unwrap_or("(nothing)"),
-        )
-    };
+    let differing_line =
+        |text: &str| String::from(text.lines().nth(first_differing_line).unwrap_or("(nothing)"));
     Err(GoldenError::Changed {
         file: file_name(),
         line: first_differing_line + 1,

@@ -140,27 +140,16 @@ mod tests {
             ballot: Ballot,
             value: Option<bytes::Bytes>,
         }
-        let instance = Instance {
-            key: "k".into(),
-            version: Version(1),
-        };
+        let instance = Instance { key: "k".into(), version: Version(1) };
         let mut ballot = Ballot::first(NodeId(2), Boot(1));
         let value = Some(bytes::Bytes::from("X"));
-        let accept = Accept {
-            instance: instance.clone(),
-            ballot,
-            value: value.clone(),
-        };
+        let accept = Accept { instance: instance.clone(), ballot, value: value.clone() };
         assert_eq!(
             plain(&format!("{accept:?}")),
             r#"Accept instance: k@1, ballot: 1.2, value: ("X")"#
         );
         ballot.boot = Boot(3);
-        let accept = Accept {
-            instance,
-            ballot,
-            value,
-        };
+        let accept = Accept { instance, ballot, value };
         assert!(plain(&format!("{accept:?}")).contains("ballot: 1.2.3,"));
     }
 }

@@ -80,12 +80,7 @@ impl fmt::Display for Transcript {
                 (What::Note(text), _) => writeln!(f, "> {text}")?,
                 (event_kind, NodeId(0)) => writeln!(f, "     {}", plain(&event_kind.to_string()))?,
                 (event_kind, node) => {
-                    writeln!(
-                        f,
-                        "  {}  {}",
-                        trace::name(node),
-                        plain(&event_kind.to_string())
-                    )?;
+                    writeln!(f, "  {}  {}", trace::name(node), plain(&event_kind.to_string()))?;
                 }
             }
         }
@@ -99,9 +94,7 @@ impl fmt::Display for Transcript {
 /// The first line that cannot be parsed, finds no message or node to act on, violates an invariant,
 /// or fails an expectation.
 pub fn play<A: Algorithm, W: Words<A>>(text: &str) -> Result<Transcript, ScenarioError> {
-    play_with::<A, W>(text, &|_, name, _| {
-        Err(format!("`{name}` is not an option here"))
-    })
+    play_with::<A, W>(text, &|_, name, _| Err(format!("`{name}` is not an option here")))
 }
 
 /// Applies one `name=value` of the `nodes` step to the options.
@@ -132,9 +125,7 @@ pub fn script(text: &str) -> &str {
         // Match exactly four dashes. A longer row fails as an unknown step, instead of silently
         // cutting off the script.
         if line.trim_end() == "----" {
-            return text[..script_len]
-                .strip_suffix('\n')
-                .unwrap_or(&text[..script_len]);
+            return text[..script_len].strip_suffix('\n').unwrap_or(&text[..script_len]);
         }
         script_len += line.len();
     }

@@ -38,10 +38,7 @@ fn parse_instance(text: &str) -> Result<Instance, String> {
     text.split_once('@')
         .and_then(|(key, version)| {
             let version = Version(version.parse().ok()?);
-            Some(Instance {
-                key: Bytes::copy_from_slice(key.as_bytes()),
-                version,
-            })
+            Some(Instance { key: Bytes::copy_from_slice(key.as_bytes()), version })
         })
         .ok_or_else(|| format!("`{text}` is not an instance; write key@version"))
 }
@@ -86,10 +83,7 @@ impl RegisterWords {
             None => Ok(()),
             Some(((instance, node), value)) => {
                 let node = super::super::trace::name(*node);
-                Err(format!(
-                    "{node} was told that {} is {instance}",
-                    value.escape_ascii()
-                ))
+                Err(format!("{node} was told that {} is {instance}", value.escape_ascii()))
             }
         }
     }
@@ -107,10 +101,9 @@ impl RegisterWords {
             {
                 Ok(())
             }
-            Some((version, actual_value)) => Err(format!(
-                "it read {} @ {version}",
-                actual_value.escape_ascii()
-            )),
+            Some((version, actual_value)) => {
+                Err(format!("it read {} @ {version}", actual_value.escape_ascii()))
+            }
             None => Err("it was told nothing".to_string()),
         }
     }
@@ -141,33 +134,15 @@ where
             ("propose", [node, instance_text, value]) => parse_node(node).and_then(|node| {
                 let instance = parse_instance(instance_text)?;
                 let value = Bytes::copy_from_slice(value.as_bytes());
-                Ok((
-                    node,
-                    Request::Propose {
-                        token: self.new_token(node),
-                        instance,
-                        value,
-                    },
-                ))
+                Ok((node, Request::Propose { token: self.new_token(node), instance, value }))
             }),
             ("read", [node, key]) => parse_node(node).map(|node| {
                 let key = Bytes::copy_from_slice(key.as_bytes());
                 self.read_results.remove(&(key.clone(), node));
-                (
-                    node,
-                    Request::Read {
-                        token: self.new_token(node),
-                        key,
-                    },
-                )
+                (node, Request::Read { token: self.new_token(node), key })
             }),
             ("forget", [node, instance_text]) => parse_node(node).and_then(|node| {
-                Ok((
-                    node,
-                    Request::Forget {
-                        instance: parse_instance(instance_text)?,
-                    },
-                ))
+                Ok((node, Request::Forget { instance: parse_instance(instance_text)? }))
             }),
             _ => return None,
         };
@@ -176,23 +151,12 @@ where
 
     fn told(&mut self, node: NodeId, event: &Event) {
         let (token, response_kind) = match event {
-            Event::Chosen {
-                token,
-                instance,
-                value,
-            } => {
-                self.chosen_values
-                    .insert((instance.clone(), node), value.clone());
+            Event::Chosen { token, instance, value } => {
+                self.chosen_values.insert((instance.clone(), node), value.clone());
                 (*token, "chosen")
             }
-            Event::Newest {
-                token,
-                key,
-                version,
-                value,
-            } => {
-                self.read_results
-                    .insert((key.clone(), node), (*version, value.clone()));
+            Event::Newest { token, key, version, value } => {
+                self.read_results.insert((key.clone(), node), (*version, value.clone()));
                 (Some(*token), "newest")
             }
             Event::Superseded { token, .. } => (Some(*token), "superseded"),
@@ -210,10 +174,8 @@ where
     }
 
     fn wiped(&mut self, node: NodeId) {
-        self.chosen_values
-            .retain(|(_, reporter), _| *reporter != node);
-        self.read_results
-            .retain(|(_, reporter), _| *reporter != node);
+        self.chosen_values.retain(|(_, reporter), _| *reporter != node);
+        self.read_results.retain(|(_, reporter), _| *reporter != node);
     }
 
     fn expect(&self, words: &[&str]) -> Option<Result<(), String>> {
@@ -231,15 +193,13 @@ where
             ["newest", instance_text, value, "at", node] => {
                 parse_node(node).and_then(|node| self.expect_newest(instance_text, value, node))
             }
-            [
-                response_kind @ ("superseded" | "undecided" | "rejected"),
-                "at",
-                node,
-            ] => parse_node(node).and_then(|node| match self.last_response.get(&node) {
-                Some(last_response) if last_response == response_kind => Ok(()),
-                Some(last_response) => Err(format!("the last response was: {last_response}")),
-                None => Err("it was told nothing".to_string()),
-            }),
+            [response_kind @ ("superseded" | "undecided" | "rejected"), "at", node] => {
+                parse_node(node).and_then(|node| match self.last_response.get(&node) {
+                    Some(last_response) if last_response == response_kind => Ok(()),
+                    Some(last_response) => Err(format!("the last response was: {last_response}")),
+                    None => Err("it was told nothing".to_string()),
+                })
+            }
             _ => return None,
         })
     }

@@ -83,13 +83,7 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
             }
             (None, Step::Algorithm(_)) => return Ok(()),
             (Some(_), Step::Algorithm(_)) => Err("this step belongs before `nodes`".to_string()),
-            (
-                None,
-                Step::Nodes {
-                    count: node_count,
-                    options,
-                },
-            ) => {
+            (None, Step::Nodes { count: node_count, options }) => {
                 let new_cluster = ScenarioCluster::new(
                     node_count,
                     &options,
@@ -129,11 +123,7 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
     /// messages have none.
     #[must_use]
     pub fn arrivals(&self) -> Vec<(u64, Option<Time>)> {
-        let arrivals = self
-            .cluster
-            .as_ref()
-            .map(ScenarioCluster::arrivals)
-            .unwrap_or_default();
+        let arrivals = self.cluster.as_ref().map(ScenarioCluster::arrivals).unwrap_or_default();
         let to_arrival = |(id, nanos): (u64, Option<u64>)| (id, nanos.map(Time::from_nanos));
         arrivals.into_iter().map(to_arrival).collect()
     }
@@ -190,9 +180,7 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
             return Ok(cluster.transcript(&self.title));
         }
         let (line_number, text, _) =
-            self.last_step
-                .clone()
-                .unwrap_or((0, String::new(), Step::Heal));
+            self.last_step.clone().unwrap_or((0, String::new(), Step::Heal));
         let reason =
             "a scenario ends alive: with `until converged`, `pass`, `expect stuck` or `breaks`";
         Err(self.error(line_number, &text, reason.to_string()))

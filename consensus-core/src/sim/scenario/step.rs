@@ -54,11 +54,7 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) const ALL: Self = Self {
-        from: None,
-        to: None,
-        is_bidirectional: false,
-    };
+    pub(super) const ALL: Self = Self { from: None, to: None, is_bidirectional: false };
 }
 
 /// The nodes that a step applies to.
@@ -130,19 +126,9 @@ pub(super) enum Step {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Expect {
     Sent(MessagePattern),
-    NoMessage {
-        kind: Option<String>,
-        from: Option<NodeId>,
-    },
-    Disk {
-        node: NodeId,
-        is_expected: bool,
-        text: String,
-    },
-    Status {
-        node: NodeId,
-        text: String,
-    },
+    NoMessage { kind: Option<String>, from: Option<NodeId> },
+    Disk { node: NodeId, is_expected: bool, text: String },
+    Status { node: NodeId, text: String },
     Up(NodeId, bool),
     Blocked,
     Stuck,
@@ -173,22 +159,15 @@ pub(super) fn parse(line: &str) -> Result<Step, String> {
             Step::Algorithm(names.iter().map(|name| (*name).to_string()).collect())
         }
         ["nodes", count, options @ ..] => Step::Nodes {
-            count: count
-                .parse()
-                .map_err(|_| format!("`{count}` is not a number of nodes"))?,
-            options: options
-                .iter()
-                .map(|option| parse_option(option))
-                .collect::<Result<_, _>>()?,
+            count: count.parse().map_err(|_| format!("`{count}` is not a number of nodes"))?,
+            options: options.iter().map(|option| parse_option(option)).collect::<Result<_, _>>()?,
         },
-        ["disk", target, "by", "hand"] => Step::Disk {
-            targets: parse_selector(target)?,
-            sync_mode: SyncMode::Manual,
-        },
-        ["disk", target, "at", "once"] => Step::Disk {
-            targets: parse_selector(target)?,
-            sync_mode: SyncMode::Immediate,
-        },
+        ["disk", target, "by", "hand"] => {
+            Step::Disk { targets: parse_selector(target)?, sync_mode: SyncMode::Manual }
+        }
+        ["disk", target, "at", "once"] => {
+            Step::Disk { targets: parse_selector(target)?, sync_mode: SyncMode::Immediate }
+        }
         ["disk", target, "takes", duration] => Step::Disk {
             targets: parse_selector(target)?,
             sync_mode: SyncMode::Delayed(parse_duration(duration)?.as_nanos() as u64),
@@ -233,9 +212,7 @@ pub(super) fn parse(line: &str) -> Result<Step, String> {
         }
         ["sync", node, "up", "to", lsn_text] => Step::SyncUpTo(
             parse_node(node)?,
-            lsn_text
-                .parse()
-                .map_err(|_| format!("`{lsn_text}` is not a record number"))?,
+            lsn_text.parse().map_err(|_| format!("`{lsn_text}` is not a record number"))?,
         ),
         ["sync", target] => Step::Sync(parse_selector(target)?),
         ["fail-sync", node] => Step::FailSync(parse_node(node)?),
@@ -249,10 +226,9 @@ pub(super) fn parse(line: &str) -> Result<Step, String> {
             unreachable_node: parse_node(unreachable_node)?,
             observer: parse_node(observer)?,
         },
-        ["tick", timer, "at", node] => Step::Tick {
-            timer: (*timer).to_string(),
-            node: parse_node(node)?,
-        },
+        ["tick", timer, "at", node] => {
+            Step::Tick { timer: (*timer).to_string(), node: parse_node(node)? }
+        }
         ["advance", duration] => Step::Advance(parse_duration(duration)?),
         ["heal"] => Step::Heal,
         ["until", "converged"] => Step::UntilConverged,
@@ -265,10 +241,7 @@ pub(super) fn parse(line: &str) -> Result<Step, String> {
         ["expect", "sent", link, ..] => {
             Step::Expect(Expect::Sent(parse_pattern(link, &words[3..])?))
         }
-        ["expect", "no", "message"] => Step::Expect(Expect::NoMessage {
-            kind: None,
-            from: None,
-        }),
+        ["expect", "no", "message"] => Step::Expect(Expect::NoMessage { kind: None, from: None }),
         ["expect", "no", "message", kind, "from", node] => Step::Expect(Expect::NoMessage {
             kind: (*kind != "*").then(|| (*kind).to_string()),
             from: Some(parse_node(node)?),
@@ -283,21 +256,19 @@ pub(super) fn parse(line: &str) -> Result<Step, String> {
             is_expected: true,
             text: text_from_word(3),
         }),
-        ["expect", "status", node, _, ..] => Step::Expect(Expect::Status {
-            node: parse_node(node)?,
-            text: text_from_word(3),
-        }),
+        ["expect", "status", node, _, ..] => {
+            Step::Expect(Expect::Status { node: parse_node(node)?, text: text_from_word(3) })
+        }
         ["expect", "up", node] => Step::Expect(Expect::Up(parse_node(node)?, true)),
         ["expect", "down", node] => Step::Expect(Expect::Up(parse_node(node)?, false)),
         ["expect", "blocked"] => Step::Expect(Expect::Blocked),
         ["expect", "stuck"] => Step::Expect(Expect::Stuck),
-        ["breaks", property, "by", _, ..] => Step::Breaks(
-            (*property).to_string(),
-            Box::new(parse(&text_from_word(3))?),
-        ),
-        ["expect", words @ ..] => Step::Expect(Expect::Contract(
-            words.iter().map(|word| (*word).to_string()).collect(),
-        )),
+        ["breaks", property, "by", _, ..] => {
+            Step::Breaks((*property).to_string(), Box::new(parse(&text_from_word(3))?))
+        }
+        ["expect", words @ ..] => {
+            Step::Expect(Expect::Contract(words.iter().map(|word| (*word).to_string()).collect()))
+        }
         words => Step::Contract(words.iter().map(|word| (*word).to_string()).collect()),
     })
 }
@@ -337,17 +308,11 @@ fn parse_link(text: &str) -> Result<Link, String> {
         (Some(endpoints), _) => (endpoints, false),
         (None, Some(endpoints)) => (endpoints, true),
         (None, None) => {
-            return Err(format!(
-                "`{text}` is not a link; write a->b, a-b, a->* or all"
-            ));
+            return Err(format!("`{text}` is not a link; write a->b, a-b, a->* or all"));
         }
     };
     let (from, to) = (parse_endpoint(endpoints.0)?, parse_endpoint(endpoints.1)?);
-    Ok(Link {
-        from,
-        to,
-        is_bidirectional,
-    })
+    Ok(Link { from, to, is_bidirectional })
 }
 
 /// An example of each step and expectation that belongs to no contract, for error messages.
@@ -405,9 +370,8 @@ fn usage_hint(prefix: &str, examples: &[&str]) -> Option<String> {
         let rest = example.strip_prefix(prefix);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
     });
-    let matching_examples: Vec<String> = matching_examples
-        .map(|example| format!("`{example}`"))
-        .collect();
+    let matching_examples: Vec<String> =
+        matching_examples.map(|example| format!("`{example}`")).collect();
     (!matching_examples.is_empty()).then(|| format!("write {}", matching_examples.join(" or ")))
 }
 
@@ -420,10 +384,8 @@ pub(super) fn usage_error(verb: &str, examples: &[&str]) -> String {
 pub(super) fn unknown_step(words: &[&str], contract_keywords: &str, examples: &[&str]) -> String {
     let verb = words.first().copied().unwrap_or_default();
     usage_hint(verb, examples).unwrap_or_else(|| {
-        let mut steps: Vec<&str> = EXAMPLES
-            .iter()
-            .filter_map(|example| example.split(' ').next())
-            .collect();
+        let mut steps: Vec<&str> =
+            EXAMPLES.iter().filter_map(|example| example.split(' ').next()).collect();
         steps.dedup();
         let (line, steps) = (words.join(" "), steps.join(", "));
         format!("`{line}` is not a step; choose from {steps}, {contract_keywords}")
@@ -459,11 +421,7 @@ pub(super) fn parse_node(text: &str) -> Result<NodeId, String> {
 }
 
 fn parse_selector(text: &str) -> Result<NodeSelector, String> {
-    if text == "all" {
-        Ok(NodeSelector::All)
-    } else {
-        parse_node(text).map(NodeSelector::One)
-    }
+    if text == "all" { Ok(NodeSelector::All) } else { parse_node(text).map(NodeSelector::One) }
 }
 
 fn parse_pattern(link: &str, kind_and_text_words: &[&str]) -> Result<MessagePattern, String> {
@@ -471,34 +429,22 @@ fn parse_pattern(link: &str, kind_and_text_words: &[&str]) -> Result<MessagePatt
         .split_once("->")
         .ok_or_else(|| format!("`{link}` is not a link; write a->b, a->* or *->b"))?;
     let parse_endpoint = |text: &str| {
-        if text == "*" {
-            Ok(None)
-        } else {
-            parse_node(text).map(Some)
-        }
+        if text == "*" { Ok(None) } else { parse_node(text).map(Some) }
     };
-    let (kind, text) = kind_and_text_words
-        .split_first()
-        .map_or((None, String::new()), |(kind, text)| {
+    let (kind, text) =
+        kind_and_text_words.split_first().map_or((None, String::new()), |(kind, text)| {
             ((*kind != "*").then(|| (*kind).to_string()), text.join(" "))
         });
-    Ok(MessagePattern {
-        from: parse_endpoint(from)?,
-        to: parse_endpoint(to)?,
-        kind,
-        text,
-    })
+    Ok(MessagePattern { from: parse_endpoint(from)?, to: parse_endpoint(to)?, kind, text })
 }
 
 fn parse_keep(words: &[&str]) -> Result<Keep, String> {
     Ok(match words {
         [] | ["keeping", "synced"] => Keep::Synced,
         ["keeping", "all"] => Keep::All,
-        ["keeping", "torn", count] => Keep::Torn(
-            count
-                .parse()
-                .map_err(|_| format!("`{count}` is not a number of records"))?,
-        ),
+        ["keeping", "torn", count] => {
+            Keep::Torn(count.parse().map_err(|_| format!("`{count}` is not a number of records"))?)
+        }
         _ => return Err("a crash keeps synced, all or torn N records".to_string()),
     })
 }

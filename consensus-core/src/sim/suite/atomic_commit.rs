@@ -38,15 +38,9 @@ pub fn all_vote_yes_and_nothing_fails_commits<A: CommitProtocol>(
             let participants: Vec<u16> = (1..=node_count).collect();
             cluster.begin(1, &participants);
             cluster.settle();
-            assert_eq!(
-                cluster.answer(1),
-                Some((Outcome::Commit, AbortReason::None))
-            );
+            assert_eq!(cluster.answer(1), Some((Outcome::Commit, AbortReason::None)));
             for node in 1..=node_count {
-                assert_eq!(
-                    cluster.outcome(node, FIRST_TRANSACTION),
-                    Some(Outcome::Commit)
-                );
+                assert_eq!(cluster.outcome(node, FIRST_TRANSACTION), Some(Outcome::Commit));
                 assert_eq!(in_doubt_count(&cluster[node].protocol), 0);
             }
             assert_eq!(live_count(&cluster[1].protocol), 0);
@@ -61,10 +55,7 @@ pub fn one_no_aborts_everywhere<A: CommitProtocol>(variants: &[A::Options], live
         cluster.refusing = vec![2];
         cluster.begin(1, &[1, 2, 3]);
         cluster.settle();
-        let reason = AbortReason::VotedNo {
-            node: NodeId(2),
-            reason: "no".into(),
-        };
+        let reason = AbortReason::VotedNo { node: NodeId(2), reason: "no".into() };
         assert_eq!(cluster.answer(1), Some((Outcome::Abort, reason)));
         assert_eq!(cluster.outcome(1, FIRST_TRANSACTION), Some(Outcome::Abort));
         assert_eq!(cluster.outcome(3, FIRST_TRANSACTION), Some(Outcome::Abort));
@@ -144,10 +135,7 @@ pub fn a_resource_is_rebuilt_from_its_checkpoint_and_later_outcomes<A: CommitPro
                 Event::Commit { transaction, redo } => Some((transaction.sequence, &redo[..])),
                 _ => None,
             });
-            assert_eq!(
-                commits.collect::<Vec<_>>(),
-                [(3, &b"work"[..]), (4, b"work")]
-            );
+            assert_eq!(commits.collect::<Vec<_>>(), [(3, &b"work"[..]), (4, b"work")]);
         }
     }
 }
@@ -159,33 +147,21 @@ pub fn an_outcome_that_a_resource_does_not_apply_is_reported_by_its_coordinator<
     let mut cluster = Cluster::<A>::new(3, &A::Options::default());
     cluster.begin(1, &[2, 3]);
     cluster.settle();
-    assert_eq!(
-        cluster[1].protocol.unresolved(),
-        Some(Unresolved::default())
-    );
+    assert_eq!(cluster[1].protocol.unresolved(), Some(Unresolved::default()));
     cluster.slow = vec![3];
     cluster.begin(2, &[2, 3]);
     cluster.settle();
     let unconfirmed = Unresolved::default().with_unconfirmed(Some(Time::ZERO));
     assert_eq!(cluster[1].protocol.unresolved(), Some(unconfirmed));
-    assert_eq!(
-        cluster[3].protocol.unresolved(),
-        Some(Unresolved::default())
-    );
+    assert_eq!(cluster[3].protocol.unresolved(), Some(Unresolved::default()));
     cluster.crash(1);
     cluster.settle();
     assert_eq!(cluster[1].protocol.unresolved(), Some(unconfirmed));
-    let transaction = Transaction {
-        sequence: 2,
-        ..FIRST_TRANSACTION
-    };
+    let transaction = Transaction { sequence: 2, ..FIRST_TRANSACTION };
     let kept = Kept::Resource;
     cluster.ask(3, Request::Done { transaction, kept });
     cluster.settle();
-    assert_eq!(
-        cluster[1].protocol.unresolved(),
-        Some(Unresolved::default())
-    );
+    assert_eq!(cluster[1].protocol.unresolved(), Some(Unresolved::default()));
 }
 
 /// The resource of node 2 does not confirm an abort, because an operator has committed the work
@@ -232,16 +208,9 @@ pub fn a_client_that_asks_a_participant_is_sent_to_the_coordinator<A: CommitProt
     cluster.deliver_to(2);
     let (token, transaction) = (Token(2), FIRST_TRANSACTION);
     let work = vec![(NodeId(3), "it".into())];
-    let rejection = Event::Rejected {
-        token,
-        reason: Reason::NotCoordinator {
-            hint: Some(NodeId(1)),
-        },
-    };
-    for request in [
-        Request::Inquire { token, transaction },
-        Request::Begin { token, work },
-    ] {
+    let rejection =
+        Event::Rejected { token, reason: Reason::NotCoordinator { hint: Some(NodeId(1)) } };
+    for request in [Request::Inquire { token, transaction }, Request::Begin { token, work }] {
         cluster.node(2).events.clear();
         cluster.ask(2, request);
         assert!(cluster.node(2).events.contains(&rejection));
@@ -255,15 +224,8 @@ pub fn the_status_text_lists_only_some_of_thousands_of_in_doubt_transactions<A: 
 ) {
     let members = Members::new([1, 2].map(NodeId)).expect("distinct nodes");
     let config = A::config(&A::Options::default(), &members, NodeId(2));
-    let vote_record = |sequence| {
-        (
-            Lsn(sequence),
-            yes_vote(Transaction {
-                sequence,
-                ..FIRST_TRANSACTION
-            }),
-        )
-    };
+    let vote_record =
+        |sequence| (Lsn(sequence), yes_vote(Transaction { sequence, ..FIRST_TRANSACTION }));
     let records = (1..=10_000).map(vote_record);
     let node = A::recover(config.expect("valid options"), Boot(2), records);
     let node = node.expect("a legal disk");

@@ -22,15 +22,10 @@ pub fn the_same_seed_takes_the_same_steps<A: Algorithm>(seeds: Range<u64>) {
 
 /// Recording a trace does not change a run.
 pub fn tracing_does_not_change_a_run<A: Algorithm>(seeds: Range<u64>) {
-    let trace_settings = Settings {
-        trace: true,
-        ..Settings::default()
-    };
+    let trace_settings = Settings { trace: true, ..Settings::default() };
     for seed in seeds {
-        let (with_trace, without_trace) = (
-            run::<A>(seed, &trace_settings),
-            run::<A>(seed, &Settings::default()),
-        );
+        let (with_trace, without_trace) =
+            (run::<A>(seed, &trace_settings), run::<A>(seed, &Settings::default()));
         assert_eq!(with_trace.trace_hash, without_trace.trace_hash);
         assert!(!with_trace.trace.is_empty() && without_trace.trace.is_empty());
     }
@@ -48,9 +43,6 @@ pub fn every_planted_bug_is_found_within_its_seeds<A: Algorithm, Bug: Copy + Deb
         let violation =
             first_violation::<A>(0..seed_count, &settings, &|options| plant(bug, options));
         println!("{bug:?}: {violation:?}");
-        assert!(
-            violation.is_some() || seed_count == 0,
-            "{bug:?} survived {seed_count} seeds"
-        );
+        assert!(violation.is_some() || seed_count == 0, "{bug:?} survived {seed_count} seeds");
     }
 }

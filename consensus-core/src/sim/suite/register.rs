@@ -36,11 +36,6 @@ pub fn an_emptied_disk_and_a_new_read_make_a_node_forget_a_learned_value<
         let error = play::<A, RegisterWords>(&text).expect_err(&text);
         // The same expectation may appear on an earlier line, where it holds.
         let failed_line = (error.line, error.text.as_str());
-        assert_eq!(
-            failed_line,
-            (text.lines().count(), expectation),
-            "{}",
-            error.reason
-        );
+        assert_eq!(failed_line, (text.lines().count(), expectation), "{}", error.reason);
     }
 }

@@ -64,11 +64,7 @@ pub(super) fn empty_manifest(protocol: &impl Algorithm) -> Manifest {
 fn check_and_sum(outcomes: impl Iterator<Item = Outcome>) -> Outcome {
     let mut total_outcome = Outcome::default();
     for outcome in outcomes {
-        let Outcome {
-            seed,
-            drawn: config_description,
-            ..
-        } = &outcome;
+        let Outcome { seed, drawn: config_description, .. } = &outcome;
         assert_eq!(outcome.violation, None, "seed {seed}: {config_description}");
         total_outcome.add(&outcome);
     }
@@ -94,10 +90,7 @@ pub fn members_and_leaders_may_change_under_faults<A: LogProtocol>(
 pub fn lagging_nodes_catch_up_by_snapshots<A: LogProtocol>(adjust: fn(&mut A::Options)) {
     let run_seed = |seed| run_with::<A>(seed, &Settings::default(), &adjust, None);
     let (taken_count, received_count) = check_and_sum((0..100).map(run_seed)).snapshots;
-    assert!(
-        taken_count > 1_000 && received_count > 60,
-        "{taken_count}, {received_count}"
-    );
+    assert!(taken_count > 1_000 && received_count > 60, "{taken_count}, {received_count}");
 }
 
 /// From seed 10,000 on, half of the seeds keep only a few entries in memory, or none. Followers,
@@ -160,10 +153,7 @@ fn check_replacements<A: LogProtocol>(
 pub fn any_history_of_members_and_disks_keeps_every_guarantee<A: LogProtocol>(seeds: Range<u64>) {
     let action_counts = simulate_seeds(seeds, |_| with_operator::<A>()).operated;
     for (name, count) in action_counts.counts() {
-        assert!(
-            count >= 5 || name == "quorum_lost",
-            "{name}: {action_counts:?}"
-        );
+        assert!(count >= 5 || name == "quorum_lost", "{name}: {action_counts:?}");
     }
 }
 
@@ -201,24 +191,15 @@ pub fn an_idle_group_costs_next_to_nothing<A: LogProtocol>(
     is_busy: fn(&Idle) -> bool,
 ) {
     let settle_time = Duration::from_secs(60);
-    let laboratory = Laboratory::<A::Options> {
-        settle: settle_time,
-        ..Laboratory::default()
-    };
+    let laboratory = Laboratory::<A::Options> { settle: settle_time, ..Laboratory::default() };
     let measure_idle =
         |enable_quiescence| laboratory.idle::<A>(enable_quiescence, 10 * settle_time);
     let awake_cost = measure_idle(None).expect("no violation");
     assert!(is_busy(&awake_cost), "{awake_cost:?}");
     let quiescent_cost = measure_idle(Some(|node| node.may_rest(10))).expect("no violation");
-    assert!(
-        quiescent_cost.messages <= messages_max,
-        "{quiescent_cost:?}"
-    );
+    assert!(quiescent_cost.messages <= messages_max, "{quiescent_cost:?}");
     assert!(quiescent_cost.timers <= 100, "{quiescent_cost:?}");
-    assert_eq!(
-        (quiescent_cost.records, quiescent_cost.leader_changes),
-        (0, 0)
-    );
+    assert_eq!((quiescent_cost.records, quiescent_cost.leader_changes), (0, 0));
 }
 
 /// Hosts report unreachable nodes. `adjust` applies to even seeds, and may shorten the heartbeat
@@ -248,23 +229,11 @@ pub fn quiescent_groups_keep_every_guarantee_under_faults<A: LogProtocol>(
                 _ => {}
             }
         });
-        let adjust = if seed.is_multiple_of(2) {
-            adjust
-        } else {
-            |_: &mut A::Options| {}
-        };
-        simulate(
-            seed,
-            options
-                .with_adjustment(adjust)
-                .with_quiescence(enable_quiescence),
-        )
-        .outcome
+        let adjust = if seed.is_multiple_of(2) { adjust } else { |_: &mut A::Options| {} };
+        simulate(seed, options.with_adjustment(adjust).with_quiescence(enable_quiescence)).outcome
     }));
     assert!(
-        wake_and_quiesce_counts
-            .iter()
-            .all(|count| count.get() > 1_000),
+        wake_and_quiesce_counts.iter().all(|count| count.get() > 1_000),
         "{wake_and_quiesce_counts:?}"
     );
 }
@@ -276,28 +245,17 @@ pub fn no_change_begins_during_a_leadership_transfer<A: LogProtocol>() {
     let (token, to) = (Token(8), Some(NodeId(target)));
     cluster.ask(leader, Request::TransferLeadership { token, to });
     let (node, disk, context) = (NodeId(4), DiskId::default(), Bytes::new());
-    let learner = Member {
-        node,
-        disk,
-        context,
-    };
+    let learner = Member { node, disk, context };
     let (token, changes) = (Token(7), vec![MemberChange::AddLearner(learner)]);
     cluster.ask(leader, Request::ChangeMembers { token, changes });
-    let reasons = cluster[leader]
-        .events
-        .iter()
-        .filter_map(|event| match event {
-            Event::Rejected {
-                token: rejected_token,
-                reason,
-            } if *rejected_token == Some(token) => Some(reason),
-            _ => None,
-        });
+    let reasons = cluster[leader].events.iter().filter_map(|event| match event {
+        Event::Rejected { token: rejected_token, reason } if *rejected_token == Some(token) => {
+            Some(reason)
+        }
+        _ => None,
+    });
     let reasons: Vec<_> = reasons.collect();
-    assert!(
-        matches!(reasons[..], [Reason::ChangePending { .. }]),
-        "{reasons:?}"
-    );
+    assert!(matches!(reasons[..], [Reason::ChangePending { .. }]), "{reasons:?}");
     assert_eq!(log_view(&cluster[leader].protocol).last, last_index_before);
 }
 
@@ -379,11 +337,7 @@ pub fn a_batch_of_any_size_is_one_allocation<A: LogProtocol>(
         // A run stores the end offsets of its commands after their bytes.
         let run_bytes = batch_len * (PAYLOAD.len() + 8) + 80;
         assert!(bytes <= BATCH_COUNT * run_bytes, "{batch_len}");
-        assert_eq!(
-            (allocations, bytes),
-            (repeat_counts[0], repeat_counts[2]),
-            "{batch_len}"
-        );
+        assert_eq!((allocations, bytes), (repeat_counts[0], repeat_counts[2]), "{batch_len}");
     }
 }
 
@@ -417,12 +371,8 @@ pub fn a_deposed_leader_ends_its_calls_in_an_idle_group<A: LogProtocol>() {
     // More calls than the no-op of a new leader could displace.
     let call_ids = [1, 2, 3].map(CallId);
     for id in call_ids {
-        let open_session = Call {
-            id,
-            client: ClientId(id.0.into()),
-            sequence: Sequence(0),
-            body: Bytes::new(),
-        };
+        let open_session =
+            Call { id, client: ClientId(id.0.into()), sequence: Sequence(0), body: Bytes::new() };
         let leader_index = usize::from(old_leader.0) - 1;
         assert_eq!(world.call(leader_index, open_session), Ok(true));
     }

@@ -46,12 +46,7 @@ impl<A: LogProtocol> Transfer<A> {
         };
         (first_snapshot.members.voters, first_snapshot.size) =
             ((1..=3).map(member).collect(), snapshot_bytes);
-        let mut transfer = Self {
-            cluster,
-            leader,
-            follower,
-            first: first_snapshot,
-        };
+        let mut transfer = Self { cluster, leader, follower, first: first_snapshot };
         transfer.first = transfer.commit(4, 1);
         transfer.connect();
         assert_eq!(transfer.next_offer(), transfer.first.index);
@@ -124,11 +119,7 @@ impl<A: LogProtocol> Transfer<A> {
     /// Reports that the first snapshot has arrived up to the offset `offset`.
     pub fn progress(&mut self, offset: u64) {
         let (peer, id) = (NodeId(self.follower), self.first.id);
-        self.request(Request::SnapshotProgress {
-            peer,
-            id,
-            bytes: offset,
-        });
+        self.request(Request::SnapshotProgress { peer, id, bytes: offset });
     }
 
     /// Reports that the transfer of the first snapshot has failed.
@@ -147,8 +138,7 @@ impl<A: LogProtocol> Transfer<A> {
     /// Asks the leader to reclaim its whole log. Returns its last compacted entry.
     pub fn reclaim(&mut self) -> Index {
         let last_lsn = self.cluster[self.leader].last();
-        self.cluster
-            .input(self.leader, Input::Reclaim(last_lsn.next()));
+        self.cluster.input(self.leader, Input::Reclaim(last_lsn.next()));
         self.log(self.leader).base
     }
 }
@@ -216,29 +206,17 @@ pub fn a_slow_snapshot_does_not_make_the_leaders_log_grow_for_ever<A: LogProtoco
         retained_entry_counts.push(newest_snapshot.index.0 - log.base.0);
         retained_bytes.push(log.bytes);
     }
-    let retaining_round_count = retained_entry_counts
-        .iter()
-        .take_while(|count| **count > 0)
-        .count();
-    assert!(
-        (3..=5).contains(&retaining_round_count),
-        "{retained_entry_counts:?}"
-    );
+    let retaining_round_count =
+        retained_entry_counts.iter().take_while(|count| **count > 0).count();
+    assert!((3..=5).contains(&retaining_round_count), "{retained_entry_counts:?}");
     assert_eq!(
         retained_entry_counts[retaining_round_count..].iter().max(),
         Some(&0),
         "{retained_entry_counts:?}"
     );
     let peak_bytes = retained_bytes[retaining_round_count - 1];
-    assert_eq!(
-        retained_bytes.iter().max(),
-        Some(&peak_bytes),
-        "{retained_bytes:?}"
-    );
-    assert!(
-        (8 * MIB..24 * MIB).contains(&peak_bytes),
-        "{retained_bytes:?}"
-    );
+    assert_eq!(retained_bytes.iter().max(), Some(&peak_bytes), "{retained_bytes:?}");
+    assert!((8 * MIB..24 * MIB).contains(&peak_bytes), "{retained_bytes:?}");
     assert!(
         retained_bytes[retaining_round_count..].iter().max() < Some(&(4 * MIB)),
         "{retained_bytes:?}"

@@ -199,11 +199,7 @@ impl<A: Algorithm> World<A> {
             (*source_version, source_membership.as_ref()) == (version, membership)
         });
         if !is_current && (A::HAS_ROSTERS || membership.is_some()) {
-            self.env.set_rosters(
-                node_index,
-                process.protocol.rosters(),
-                (version, membership),
-            );
+            self.env.set_rosters(node_index, process.protocol.rosters(), (version, membership));
         }
     }
 

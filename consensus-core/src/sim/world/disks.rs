@@ -32,8 +32,7 @@ impl<A: Algorithm> World<A> {
     pub(super) fn report_durable(&mut self, node_index: usize) -> Result<(), Violation> {
         let node = &mut self.env.nodes[node_index];
         while let Some(lsn) = node.disk.next_unreported() {
-            self.invariants
-                .durable(node.id, &self.records[node_index][lsn])?;
+            self.invariants.durable(node.id, &self.records[node_index][lsn])?;
         }
         Ok(())
     }
@@ -53,10 +52,7 @@ impl<A: Algorithm> Driver<'_, A> {
                 What::Fault("a sync fails: the node stops".to_string())
             });
             self.crash(node_index, None);
-            self.world
-                .env
-                .stopped_nodes
-                .push((node_index, FaultKind::Eio));
+            self.world.env.stopped_nodes.push((node_index, FaultKind::Eio));
             return Ok(());
         }
         env.counts.syncs += 1;
@@ -81,9 +77,7 @@ impl<A: Algorithm> Driver<'_, A> {
         if let Some(process) = &mut self.world.processes[node_index] {
             process.pending_durable_lsn = Some(synced_lsn);
         }
-        self.world
-            .env
-            .trace_event(Some(node_index), || What::Synced { upto: synced_lsn });
+        self.world.env.trace_event(Some(node_index), || What::Synced { upto: synced_lsn });
         self.notify_watch(node_index);
         self.world.report_durable(node_index)?;
         if let Some(reclaim_before) = self.world.env.reclaim_lsn(node_index)
@@ -112,11 +106,7 @@ impl Environment {
         }
         self.trace_event(Some(node_index), || {
             let text = format!("{record:?}");
-            What::Wrote {
-                lsn,
-                text,
-                forced: is_forced,
-            }
+            What::Wrote { lsn, text, forced: is_forced }
         });
         // A membership that is only accepted may be chosen later.
         if let (Some(identities), Some(entries)) = (&mut self.identities, entries) {
@@ -158,11 +148,7 @@ impl Environment {
         let incarnation = node.incarnation;
         self.schedule(
             due_at,
-            ScheduledEvent::Synced {
-                node: node_index as u16,
-                incarnation,
-                upto: target_lsn,
-            },
+            ScheduledEvent::Synced { node: node_index as u16, incarnation, upto: target_lsn },
         );
     }
 
@@ -196,11 +182,7 @@ impl Environment {
     /// Traces a message that waits for the record `after_lsn`, unless the trace has shown it recently.
     fn trace_held(&mut self, node_index: usize, to: NodeId, message: &dyn Debug, after_lsn: Lsn) {
         let (node, text) = (self.nodes[node_index].id, format!("{message:?}"));
-        let held_event = What::Held {
-            to,
-            text,
-            after: after_lsn,
-        };
+        let held_event = What::Held { to, text, after: after_lsn };
         let mut recent_events = self.trace.iter().flatten().rev().take(64);
         if !recent_events.any(|event| event.node == node && event.what == held_event) {
             self.trace_event(Some(node_index), || held_event);

@@ -27,11 +27,7 @@ pub(super) enum ScheduledEvent {
     /// Timers of a node may have expired.
     Timers { node: u16, incarnation: u32 },
     /// A sync has ended.
-    Synced {
-        node: u16,
-        incarnation: u32,
-        upto: u64,
-    },
+    Synced { node: u16, incarnation: u32, upto: u64 },
     /// A sync begins for records that no output waits for.
     LazySync { node: u16, incarnation: u32 },
     /// The snapshot transfer in this slot advances.
@@ -199,9 +195,7 @@ impl Environment {
 
     /// The time of the next event.
     pub(crate) fn next_event_at(&self) -> Option<Time> {
-        self.queue
-            .peek()
-            .map(|entry| Time::from_nanos(entry.due_at))
+        self.queue.peek().map(|entry| Time::from_nanos(entry.due_at))
     }
 
     pub(crate) fn trace_hash(&self) -> u64 {
@@ -214,11 +208,7 @@ impl Environment {
 
     pub(super) fn schedule(&mut self, due_at: u64, event: ScheduledEvent) {
         self.last_event_sequence += 1;
-        self.queue.push(QueueEntry {
-            due_at,
-            sequence: self.last_event_sequence,
-            event,
-        });
+        self.queue.push(QueueEntry { due_at, sequence: self.last_event_sequence, event });
     }
 
     /// Advances the time to the next event, and returns that event.
@@ -244,11 +234,7 @@ impl Environment {
         let node = node_index.map_or(NodeId(0), |node_index| self.nodes[node_index].id);
         let time = self.now();
         if let Some(trace) = &mut self.trace {
-            trace.push(TraceEvent {
-                at: time,
-                node,
-                what: event,
-            });
+            trace.push(TraceEvent { at: time, node, what: event });
         }
     }
 }

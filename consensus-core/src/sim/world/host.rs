@@ -35,9 +35,7 @@ impl LivenessProbes {
     pub(super) fn forget_incarnation(&mut self, node_index: usize) {
         self.receiver_boots[node_index] = Boot(0);
         let probes = self.probes.iter_mut().skip(node_index);
-        probes
-            .step_by(self.receiver_boots.len())
-            .for_each(|probe| probe.boot = Boot(0));
+        probes.step_by(self.receiver_boots.len()).for_each(|probe| probe.boot = Boot(0));
     }
 }
 
@@ -53,8 +51,7 @@ impl<A: Algorithm> World<A> {
     pub fn host(&mut self, prepare: fn(&mut A)) {
         let timeouts = A::timeouts(&self.options);
         self.enable_quiescence = Some(prepare);
-        self.env
-            .start_probes(&timeouts.expect("a protocol that quiesces has a timeout"));
+        self.env.start_probes(&timeouts.expect("a protocol that quiesces has a timeout"));
     }
 }
 
@@ -87,10 +84,7 @@ impl Environment {
     /// Takes the hosts' latest reports, for their other groups: the receiver's index, and the
     /// unreachable node.
     pub(crate) fn take_unreachable_reports(&mut self) -> Vec<(usize, NodeId)> {
-        let last_reports = self
-            .liveness_probes
-            .as_mut()
-            .map(|liveness| &mut liveness.last_reports);
+        let last_reports = self.liveness_probes.as_mut().map(|liveness| &mut liveness.last_reports);
         last_reports.map(core::mem::take).unwrap_or_default()
     }
 
@@ -102,9 +96,8 @@ impl Environment {
             self.shares_machines
                 || self.are_connected(pair_index / node_count, pair_index % node_count)
         };
-        let is_pair_connected: Vec<bool> = (0..node_count * node_count)
-            .map(&mut are_connected)
-            .collect();
+        let is_pair_connected: Vec<bool> =
+            (0..node_count * node_count).map(&mut are_connected).collect();
         let Some(liveness) = &mut self.liveness_probes else {
             return Vec::new();
         };
@@ -127,10 +120,8 @@ impl Environment {
                 }
                 if sender.is_running()
                     && is_pair_connected[receiver_index * node_count + sender_index]
-                    && let Some(arrives_at) = self
-                        .network
-                        .route(now, sender_index, receiver_index, "Sign")
-                        .arrives_at
+                    && let Some(arrives_at) =
+                        self.network.route(now, sender_index, receiver_index, "Sign").arrives_at
                 {
                     probe.last_heard_at = probe.last_heard_at.max(arrives_at);
                     if core::mem::replace(&mut probe.boot, sender.boot) != sender.boot {

@@ -20,9 +20,7 @@ impl<A: Algorithm> World<A> {
         self.invariants.sent(from, &message)?;
         let kind = message.kind();
         message.hash(&mut self.env.hash);
-        let id = self
-            .env
-            .record_send(node_index, to, (kind, &message), early_reason);
+        let id = self.env.record_send(node_index, to, (kind, &message), early_reason);
         let Some(target_index) = self.env.members.position(to) else {
             return Ok(());
         };
@@ -107,12 +105,9 @@ impl<A: Algorithm> World<A> {
         if let Some(packet) = self.packets.get(slot as usize).cloned().flatten() {
             let (id, kind) = (packet.id, packet.message.kind());
             let sender_index = usize::from(packet.from);
-            let (from, to) = (
-                self.env.nodes[sender_index].id,
-                self.env.nodes[usize::from(packet.to)].id,
-            );
-            self.env
-                .trace_event(Some(sender_index), || What::Doubled { id, from, to, kind });
+            let (from, to) =
+                (self.env.nodes[sender_index].id, self.env.nodes[usize::from(packet.to)].id);
+            self.env.trace_event(Some(sender_index), || What::Doubled { id, from, to, kind });
             self.insert_packet(packet);
         }
     }
@@ -139,12 +134,7 @@ impl<A: Algorithm> Driver<'_, A> {
             return Ok(());
         }
         let (from, message) = (env.nodes[sender_index].id, packet.message);
-        env.record_arrival(
-            sender_index,
-            node_index,
-            packet.id,
-            (message.kind(), &message),
-        );
+        env.record_arrival(sender_index, node_index, packet.id, (message.kind(), &message));
         let Some(process) = &mut processes[node_index] else {
             return Ok(());
         };
@@ -165,11 +155,7 @@ impl Environment {
         (kind, message): MessageDescription<'_>,
         early_reason: Option<Early>,
     ) -> u64 {
-        match self
-            .message_kinds
-            .iter()
-            .position(|known_kind| *known_kind == kind)
-        {
+        match self.message_kinds.iter().position(|known_kind| *known_kind == kind) {
             Some(kind_index) => self.sent_counts_by_kind[kind_index] += 1,
             None => {
                 self.message_kinds.push(kind);

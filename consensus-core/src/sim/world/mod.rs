@@ -323,9 +323,7 @@ impl<A: Algorithm> World<A> {
     #[must_use]
     pub fn counts_of(&self, node: NodeId) -> Counts {
         let node_index = self.env.members.position(node);
-        node_index.map_or(Counts::default(), |node_index| {
-            self.env.counts_by_node[node_index]
-        })
+        node_index.map_or(Counts::default(), |node_index| self.env.counts_by_node[node_index])
     }
 
     /// Drops messages from `from` to `to` until [`mend`](Self::mend) is called. Has no effect on
@@ -348,17 +346,12 @@ impl<A: Algorithm> World<A> {
     #[doc(alias = "set_extra_delay")]
     pub fn distance(&mut self, from: NodeId, to: NodeId, extra_delay: Duration) {
         if let Some((from, to)) = self.link_indexes(from, to) {
-            self.env
-                .network
-                .set_extra_delay(from, to, extra_delay.as_nanos() as u64);
+            self.env.network.set_extra_delay(from, to, extra_delay.as_nanos() as u64);
         }
     }
 
     fn link_indexes(&self, from: NodeId, to: NodeId) -> Option<(usize, usize)> {
-        Some((
-            self.env.members.position(from)?,
-            self.env.members.position(to)?,
-        ))
+        Some((self.env.members.position(from)?, self.env.members.position(to)?))
     }
 
     /// Takes the responses to clients since the last call, each with its node and call.
@@ -370,11 +363,7 @@ impl<A: Algorithm> World<A> {
     #[must_use]
     #[doc(alias = "sent_count_of_kind")]
     pub fn sent_of(&self, kind: &str) -> u64 {
-        let kind_index = self
-            .env
-            .message_kinds
-            .iter()
-            .position(|known_kind| *known_kind == kind);
+        let kind_index = self.env.message_kinds.iter().position(|known_kind| *known_kind == kind);
         kind_index.map_or(0, |kind_index| self.env.sent_counts_by_kind[kind_index])
     }
 
@@ -389,10 +378,7 @@ impl<A: Algorithm> World<A> {
     /// [`Laboratory`](super::measure::Laboratory).
     #[doc(alias = "take_events")]
     pub fn take_told(&mut self) -> Vec<(NodeId, A::Event)> {
-        self.recorded_events
-            .as_mut()
-            .map(core::mem::take)
-            .unwrap_or_default()
+        self.recorded_events.as_mut().map(core::mem::take).unwrap_or_default()
     }
 
     /// A node's protocol; `None` while it is down.

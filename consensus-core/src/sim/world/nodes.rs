@@ -27,11 +27,7 @@ pub(crate) struct Hooks<A: Algorithm> {
 
 impl<A: Algorithm> Default for Hooks<A> {
     fn default() -> Self {
-        Self {
-            watch: None,
-            service_factory: None,
-            services: Vec::new(),
-        }
+        Self { watch: None, service_factory: None, services: Vec::new() }
     }
 }
 
@@ -103,20 +99,14 @@ impl<'a, A: Algorithm> Driver<'a, A> {
                     self.deliver_packet(packet)?;
                 }
             }
-            ScheduledEvent::RunBatch {
-                node: node_index,
-                incarnation,
-            } => {
+            ScheduledEvent::RunBatch { node: node_index, incarnation } => {
                 let node_index = usize::from(node_index);
                 if env.nodes[node_index].incarnation == incarnation {
                     env.nodes[node_index].is_batch_scheduled = false;
                     self.run_until_idle(node_index)?;
                 }
             }
-            ScheduledEvent::Timers {
-                node: node_index,
-                incarnation,
-            } => {
+            ScheduledEvent::Timers { node: node_index, incarnation } => {
                 let node_index = usize::from(node_index);
                 if env.nodes[node_index].incarnation == incarnation
                     && env.nodes[node_index].next_wake_at == env.now
@@ -125,20 +115,13 @@ impl<'a, A: Algorithm> Driver<'a, A> {
                     self.run_or_schedule(node_index)?;
                 }
             }
-            ScheduledEvent::Synced {
-                node: node_index,
-                incarnation,
-                upto: synced_lsn,
-            } => {
+            ScheduledEvent::Synced { node: node_index, incarnation, upto: synced_lsn } => {
                 let node_index = usize::from(node_index);
                 if env.nodes[node_index].incarnation == incarnation {
                     self.on_sync_finished(node_index, Lsn(synced_lsn))?;
                 }
             }
-            ScheduledEvent::LazySync {
-                node: node_index,
-                incarnation,
-            } => {
+            ScheduledEvent::LazySync { node: node_index, incarnation } => {
                 let node_index = usize::from(node_index);
                 if env.nodes[node_index].incarnation == incarnation {
                     env.nodes[node_index].is_lazy_sync_scheduled = false;
@@ -187,12 +170,7 @@ impl<'a, A: Algorithm> Driver<'a, A> {
                 hooks.services[node_index] = Some(make_service(id));
                 None
             }
-            None => Some(A::service(
-                world.options_of(node_index),
-                &world.env.members,
-                id,
-                boot,
-            )),
+            None => Some(A::service(world.options_of(node_index), &world.env.members, id, boot)),
         };
         let last_lsn = world.env.nodes[node_index].disk.last_lsn();
         let process = world.processes[node_index].insert(Process::new(protocol, service, last_lsn));
@@ -251,9 +229,7 @@ impl<'a, A: Algorithm> Driver<'a, A> {
             return Ok(());
         };
         context.env.hash.write_u64(id.0);
-        context
-            .service
-            .manage(context.now, id, request, context.outbox);
+        context.service.manage(context.now, id, request, context.outbox);
         self.run_or_schedule(node_index)
     }
 
@@ -343,9 +319,9 @@ impl<'a, A: Algorithm> Driver<'a, A> {
         process.run_batch(now, &mut output);
         for (timer, timeout_range) in process.stepper.take_timers() {
             match timeout_range {
-                Some(timeout_range) => process
-                    .timers
-                    .set(timer, now + env.timer_rng.span(timeout_range)),
+                Some(timeout_range) => {
+                    process.timers.set(timer, now + env.timer_rng.span(timeout_range))
+                }
                 None => process.timers.cancel(timer),
             }
         }
@@ -392,9 +368,8 @@ impl<'a, A: Algorithm> Driver<'a, A> {
         if let Some(events) = &mut world.recorded_events {
             events.push((id, event.clone()));
         }
-        let Some(context) = self
-            .service_context(node_index)
-            .filter(|context| context.env.delivers_events)
+        let Some(context) =
+            self.service_context(node_index).filter(|context| context.env.delivers_events)
         else {
             return Ok(());
         };
@@ -407,10 +382,8 @@ impl<'a, A: Algorithm> Driver<'a, A> {
         if let Some(reason) = context.service.failure() {
             return Err(state_mismatch(id, reason));
         }
-        context.env.highest_applied_index = context
-            .env
-            .highest_applied_index
-            .max(context.service.applied().unwrap_or_default());
+        context.env.highest_applied_index =
+            context.env.highest_applied_index.max(context.service.applied().unwrap_or_default());
         if !context.outbox.snapshots.is_empty() {
             let orders = mem::take(&mut context.outbox.snapshots);
             snapshots::execute(self, node_index, orders);
@@ -420,14 +393,11 @@ impl<'a, A: Algorithm> Driver<'a, A> {
 
     /// Handles a crash at a point that the node's state machine marked.
     fn on_state_machine_crash(&mut self, node_index: usize) {
-        self.world.env.trace_event(Some(node_index), || {
-            What::Fault("kill inside the state machine".into())
-        });
-        self.crash(node_index, None);
         self.world
             .env
-            .stopped_nodes
-            .push((node_index, FaultKind::Kill));
+            .trace_event(Some(node_index), || What::Fault("kill inside the state machine".into()));
+        self.crash(node_index, None);
+        self.world.env.stopped_nodes.push((node_index, FaultKind::Kill));
     }
 
     /// Schedules the next check of a node's timers.
@@ -455,9 +425,7 @@ impl<A: Algorithm> Processes for Driver<'_, A> {
             return;
         };
         if run_with_crashes(&mut context.env.crash_rng, || {
-            context
-                .service
-                .snapshot(context.now, report, context.outbox)
+            context.service.snapshot(context.now, report, context.outbox)
         }) {
             self.drain_outbox(node_index);
         } else {
@@ -508,12 +476,8 @@ impl Environment {
         let node = &mut self.nodes[node_index];
         node.is_up = true;
         let (boot, record_count) = (node.boot, node.disk.retained_count());
-        self.hash
-            .write_u64(u64::from(boot.0) << 16 | node_index as u64);
-        self.trace_event(Some(node_index), || What::Restarted {
-            boot,
-            records: record_count,
-        });
+        self.hash.write_u64(u64::from(boot.0) << 16 | node_index as u64);
+        self.trace_event(Some(node_index), || What::Restarted { boot, records: record_count });
     }
 
     /// Records a crash, and decides which unsynced records survive it unless `surviving_records` does.
@@ -532,8 +496,7 @@ impl Environment {
                 self.loss_counts.0 += 1;
             }
         }
-        self.hash
-            .write_u64(loss.lost_records << 32 | loss.kept_records << 16 | node_index as u64);
+        self.hash.write_u64(loss.lost_records << 32 | loss.kept_records << 16 | node_index as u64);
         self.trace_event(Some(node_index), || What::Crashed {
             kept: loss.kept_records,
             lost: loss.lost_records,
@@ -557,8 +520,7 @@ impl Environment {
     fn respond(&mut self, node_index: usize, responses: &mut Vec<(CallId, Answer)>) {
         for (id, response) in responses.drain(..) {
             self.trace_debug(node_index, What::Answered, &response);
-            self.responses
-                .push((self.nodes[node_index].id, id, response));
+            self.responses.push((self.nodes[node_index].id, id, response));
         }
     }
 
@@ -569,10 +531,7 @@ impl Environment {
         let delay = self.settings.gather + node.processing_delay_nanos;
         if delay > 0 && !mem::replace(&mut node.is_batch_scheduled, true) {
             let (node, incarnation) = (node_index as u16, node.incarnation);
-            self.schedule(
-                self.now + delay,
-                ScheduledEvent::RunBatch { node, incarnation },
-            );
+            self.schedule(self.now + delay, ScheduledEvent::RunBatch { node, incarnation });
         }
         delay > 0
     }

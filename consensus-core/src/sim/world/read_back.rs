@@ -41,12 +41,10 @@ impl<A: Algorithm> World<A> {
             pending_read.add(entries);
         }
         self.env.read_back_count += 1;
-        eviction
-            .load(&pending_read)
-            .map_err(|missing_entry| Violation {
-                property: "evicted entries are on disk",
-                detail: format!("node {}: {missing_entry}", node.id),
-            })?;
+        eviction.load(&pending_read).map_err(|missing_entry| Violation {
+            property: "evicted entries are on disk",
+            detail: format!("node {}: {missing_entry}", node.id),
+        })?;
         Ok(true)
     }
 }

@@ -15,10 +15,7 @@ use alloc::{format, string::String, vec::Vec};
 use bytes::Bytes;
 
 fn start_failure(detail: String) -> Violation {
-    Violation {
-        property: "recovery",
-        detail,
-    }
+    Violation { property: "recovery", detail }
 }
 
 impl dyn AnyWorld + '_ {
@@ -26,9 +23,7 @@ impl dyn AnyWorld + '_ {
     pub(crate) fn destroy(&mut self, node_index: usize) {
         self.crash(node_index, None);
         self.nodes[node_index].disk.damage = Some(FaultKind::Wipe);
-        self.trace_event(Some(node_index), || {
-            What::Note("its disk is destroyed".into())
-        });
+        self.trace_event(Some(node_index), || What::Note("its disk is destroyed".into()));
     }
 
     /// Kills a node, and keeps it down until it is [released](Self::release).
@@ -57,17 +52,14 @@ impl dyn AnyWorld + '_ {
         let other_members =
             Members::new(self.initial_members.others(node)).or_else(|_| Members::new(contacts));
         let other_members = other_members.map_err(|error| start_failure(format!("{error}")))?;
-        self.configure(node_index, &other_members)
-            .map_err(start_failure)?;
+        self.configure(node_index, &other_members).map_err(start_failure)?;
         let should_start = self.erase_disk(node_index);
         let node_count = self.nodes.len();
         if let Some(identities) = &mut self.identities {
             identities.nodes[node_index] = Identity::new(disk, node_count);
         }
         self.report_disk_replaced(node);
-        self.trace_event(Some(node_index), || {
-            What::Note(format!("it has a new disk: {disk:?}"))
-        });
+        self.trace_event(Some(node_index), || What::Note(format!("it has a new disk: {disk:?}")));
         if should_start {
             self.start(node_index)?;
         }
@@ -126,10 +118,7 @@ impl dyn AnyWorld + '_ {
             disk: DiskId::default(),
             context: Bytes::new(),
         });
-        let membership = Membership {
-            voters: voters.collect(),
-            ..Membership::default()
-        };
+        let membership = Membership { voters: voters.collect(), ..Membership::default() };
         backup.manifest.epoch = self.own_epoch(backup.manifest.epoch);
         let history = History::of_snapshot(backup.manifest.clone()).founded_by(&membership);
         if !self.can_restore(&history) {
@@ -137,15 +126,12 @@ impl dyn AnyWorld + '_ {
         }
         let backup_index = backup.manifest.index;
         self.trace_event(None, || {
-            What::Note(format!(
-                "{initial_members:?} are restored from a backup at {backup_index}"
-            ))
+            What::Note(format!("{initial_members:?} are restored from a backup at {backup_index}"))
         });
         let mut nodes_to_start = Vec::new();
         for node_index in 0..self.nodes.len() {
             let node = self.nodes[node_index].id;
-            self.configure(node_index, &initial_members)
-                .map_err(start_failure)?;
+            self.configure(node_index, &initial_members).map_err(start_failure)?;
             nodes_to_start.extend(self.erase_disk(node_index).then_some(node_index));
             if initial_members.contains(node) {
                 self.write_restored(node_index, &history);
@@ -155,19 +141,14 @@ impl dyn AnyWorld + '_ {
                 self.nodes[node_index].is_held_down = !initial_members.contains(node);
             }
         }
-        let is_initial_by_node: Vec<_> = self
-            .nodes
-            .iter()
-            .map(|n| initial_members.contains(n.id))
-            .collect();
+        let is_initial_by_node: Vec<_> =
+            self.nodes.iter().map(|n| initial_members.contains(n.id)).collect();
         if let Some(identities) = &mut self.identities {
             identities.bootstrap(&is_initial_by_node);
             identities.record_membership(0, backup_index, &membership);
         }
         self.reset_invariants();
         self.initial_members = initial_members;
-        nodes_to_start
-            .into_iter()
-            .try_for_each(|node_index| self.start(node_index).map(drop))
+        nodes_to_start.into_iter().try_for_each(|node_index| self.start(node_index).map(drop))
     }
 }

@@ -47,17 +47,11 @@ pub(super) fn execute(
         let env = processes.env();
         match order {
             SnapshotOrder::Keep { manifest, chunks } => {
-                let file = SnapshotFile {
-                    manifest,
-                    chunks: Vec::new(),
-                };
+                let file = SnapshotFile { manifest, chunks: Vec::new() };
                 env.start_transfer(node_index, node_index, file, Some(chunks));
             }
             SnapshotOrder::Send { to, manifest, .. } => {
-                let file = env.nodes[node_index]
-                    .disk
-                    .find_snapshot(manifest.id)
-                    .cloned();
+                let file = env.nodes[node_index].disk.find_snapshot(manifest.id).cloned();
                 match (env.members.position(to), file) {
                     (Some(target_index), Some(SnapshotFile { chunks, .. })) => {
                         env.start_transfer(
@@ -94,10 +88,7 @@ fn report_failure(
     to: NodeId,
     manifest: &Manifest,
 ) {
-    let report = SnapshotReport::Failed {
-        peer: to,
-        id: manifest.id,
-    };
+    let report = SnapshotReport::Failed { peer: to, id: manifest.id };
     processes.report_snapshot(node_index, report);
 }
 
@@ -128,15 +119,8 @@ pub(super) fn advance(processes: &mut dyn Processes, slot: u32) -> Result<(), Vi
     transfer.pieces_left -= 1;
     if let Some(chunks) = transfer.unread_chunks.as_mut().map(Mutex::get_mut) {
         let chunks = chunks.unwrap_or_else(PoisonError::into_inner);
-        let SnapshotFile {
-            manifest,
-            chunks: read_chunks,
-        } = &mut transfer.file;
-        let chunk_limit = if transfer.pieces_left > 0 {
-            1
-        } else {
-            usize::MAX
-        };
+        let SnapshotFile { manifest, chunks: read_chunks } = &mut transfer.file;
+        let chunk_limit = if transfer.pieces_left > 0 { 1 } else { usize::MAX };
         read_chunks.extend(chunks.take(chunk_limit));
         manifest.size = read_chunks.iter().map(|chunk| chunk.len() as u64).sum();
     }
@@ -156,10 +140,7 @@ pub(super) fn advance(processes: &mut dyn Processes, slot: u32) -> Result<(), Vi
     }
     let manifest = transfer.file.manifest.clone();
     env.trace_event(Some(target_index), || {
-        What::Note(format!(
-            "the snapshot at {} of node {source_id} is complete",
-            manifest.index
-        ))
+        What::Note(format!("the snapshot at {} of node {source_id} is complete", manifest.index))
     });
     env.nodes[target_index].disk.store_snapshot(transfer.file);
     let report = if source_index == target_index {
@@ -167,10 +148,7 @@ pub(super) fn advance(processes: &mut dyn Processes, slot: u32) -> Result<(), Vi
         SnapshotReport::Kept(manifest)
     } else {
         env.counts.snapshots.1 += 1;
-        SnapshotReport::Received {
-            from: source_id,
-            manifest,
-        }
+        SnapshotReport::Received { from: source_id, manifest }
     };
     processes.report_snapshot(target_index, report);
     processes.run_or_schedule(target_index)

@@ -76,13 +76,7 @@ impl Backup {
                 Piece::Trailer(manifest) => break manifest,
             }
         };
-        Ok(Self {
-            file: file.to_owned(),
-            section,
-            cluster,
-            manifest,
-            chunk_count,
-        })
+        Ok(Self { file: file.to_owned(), section, cluster, manifest, chunk_count })
     }
 
     /// Verifies the snapshot that `manifest` describes in `snapshot_dir`, the snapshot directory of a
@@ -98,10 +92,7 @@ impl Backup {
         if (backup.manifest.id, backup.manifest.index) == (manifest.id, manifest.index) {
             return Ok(backup);
         }
-        Err(SnapshotError::Missing {
-            dir: snapshot_dir.to_owned(),
-            id: manifest.id,
-        })
+        Err(SnapshotError::Missing { dir: snapshot_dir.to_owned(), id: manifest.id })
     }
 
     /// The newest intact, self-contained snapshot in `snapshot_dir`, the snapshot directory of a stopped
@@ -131,10 +122,7 @@ impl Backup {
     /// The same backup after its file was renamed to `file`.
     #[must_use]
     pub fn moved_to(self, file: &Path) -> Self {
-        Self {
-            file: file.to_owned(),
-            ..self
-        }
+        Self { file: file.to_owned(), ..self }
     }
 
     /// The cluster from which the backup was taken.

@@ -110,9 +110,5 @@ pub(super) fn io_error(
     file: impl Into<PathBuf>,
 ) -> impl FnOnce(io::Error) -> SnapshotError {
     let file = file.into();
-    move |error| SnapshotError::Io {
-        operation,
-        file,
-        reason: error.to_string(),
-    }
+    move |error| SnapshotError::Io { operation, file, reason: error.to_string() }
 }

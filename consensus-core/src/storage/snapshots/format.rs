@@ -110,10 +110,7 @@ impl<'a> Writer<'a> {
                 return stopped_error();
             }
             let length = u32::try_from(chunk.len()).unwrap_or(TRAILER_MARKER);
-            assert!(
-                length < TRAILER_MARKER,
-                "a snapshot chunk must be smaller than 4 GiB"
-            );
+            assert!(length < TRAILER_MARKER, "a snapshot chunk must be smaller than 4 GiB");
             self.buffer.extend_from_slice(&length.to_le_bytes());
             let crc = frame_crc(frame_number, length, &chunk);
             self.buffer.extend_from_slice(&crc.to_le_bytes());
@@ -136,9 +133,7 @@ impl<'a> Writer<'a> {
         self.flush()?;
         // Direct writes have padded the last block.
         if self.file.length().map_err(io_error("read", path))? > self.offset {
-            self.file
-                .set_len(self.offset)
-                .map_err(io_error("cut", path))?;
+            self.file.set_len(self.offset).map_err(io_error("cut", path))?;
         }
         self.file.sync().map_err(io_error("sync", self.path))?;
         Ok(self.offset)
@@ -157,29 +152,20 @@ impl<'a> Writer<'a> {
             trailer
         };
         let has_allowed_length = |trailer: &Vec<u8>| {
-            !self
-                .avoided_lengths
-                .contains(&(body_offset + trailer.len() as u64))
+            !self.avoided_lengths.contains(&(body_offset + trailer.len() as u64))
         };
-        let longer_trailers = [u64::MAX, u64::from(u32::MAX)]
-            .into_iter()
-            .map(encode_with_size);
+        let longer_trailers = [u64::MAX, u64::from(u32::MAX)].into_iter().map(encode_with_size);
         let trailer = encode_with_size(manifest.size);
         match has_allowed_length(&trailer) {
             true => trailer,
-            false => longer_trailers
-                .into_iter()
-                .find(has_allowed_length)
-                .unwrap_or(trailer),
+            false => longer_trailers.into_iter().find(has_allowed_length).unwrap_or(trailer),
         }
     }
 
     fn flush(&mut self) -> Result<(), SnapshotError> {
         let (bytes, end) = (&self.buffer[..], self.offset + self.buffer.len() as u64);
         let blocks_end = end.next_multiple_of(BLOCK);
-        let result = match self
-            .direct_appender
-            .append([bytes].into_iter(), self.offset, blocks_end)
+        let result = match self.direct_appender.append([bytes].into_iter(), self.offset, blocks_end)
         {
             Ok(false) => write_all(self.file, bytes, self.offset),
             result => result.map(drop),
@@ -274,9 +260,7 @@ impl Scanner {
     /// Reads the manifest from the trailer without reading the frames. Returns `None` if the last
     /// [`READ_BUFFER_BYTES`] bytes hold no valid trailer.
     pub(super) fn find_trailer(mut self) -> Option<Manifest> {
-        self.offset = self
-            .offset
-            .max(self.length.saturating_sub(READ_BUFFER_BYTES as u64));
+        self.offset = self.offset.max(self.length.saturating_sub(READ_BUFFER_BYTES as u64));
         let tail = self.read_bytes((self.length - self.offset) as usize).ok()?;
         // The trailer stores its length at its start, so try every position from the end.
         (0..tail.len()).rev().find_map(|start| {
@@ -288,10 +272,7 @@ impl Scanner {
                 && frame_crc(u64::MAX, length, body) == u32::from_le_bytes(*crc);
             let body = is_valid.then(|| tail.slice_ref(body))?;
             let manifest = Manifest::take(&mut Decoder::new(body)).ok()?;
-            Some(Manifest {
-                size: self.length,
-                ..manifest
-            })
+            Some(Manifest { size: self.length, ..manifest })
         })
     }
 
@@ -318,11 +299,7 @@ impl Scanner {
         if self.file.is_at(&self.path).is_ok_and(|exists| !exists) {
             return io_error("read", &self.path)(std::io::ErrorKind::NotFound.into());
         }
-        SnapshotError::Damaged {
-            file: self.path.clone(),
-            offset,
-            what: problem,
-        }
+        SnapshotError::Damaged { file: self.path.clone(), offset, what: problem }
     }
 
     /// Reads the next chunk or the trailer, which must be the end of the file.
@@ -401,9 +378,7 @@ impl Scanner {
         }
         let buffer_offset = (self.offset - self.buffered_range.start) as usize;
         self.offset = end;
-        Ok(Bytes::copy_from_slice(
-            &self.buffer[buffer_offset..buffer_offset + len],
-        ))
+        Ok(Bytes::copy_from_slice(&self.buffer[buffer_offset..buffer_offset + len]))
     }
 
     fn read_exact_at(&self, mut bytes: &mut [u8], mut offset: u64) -> Result<(), SnapshotError> {

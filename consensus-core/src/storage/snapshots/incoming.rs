@@ -32,13 +32,7 @@ impl core::fmt::Debug for Incoming {
 
 impl Incoming {
     pub(super) const fn new(manifest: Manifest, file: Box<dyn LogFile>, path: PathBuf) -> Self {
-        Self {
-            manifest,
-            file,
-            path,
-            offset: 0,
-            synced_offset: 0,
-        }
+        Self { manifest, file, path, offset: 0, synced_offset: 0 }
     }
 
     /// The manifest that the sender announced.

@@ -146,21 +146,12 @@ impl StoredSnapshot {
 /// Whether `error` means that the file is useless. A file from another cluster or a newer release
 /// is not: it is still valid there.
 fn is_damage(error: &SnapshotError) -> bool {
-    matches!(
-        error,
-        SnapshotError::Damaged { .. }
-            | SnapshotError::Io {
-                operation: "read",
-                ..
-            }
-    )
+    matches!(error, SnapshotError::Damaged { .. } | SnapshotError::Io { operation: "read", .. })
 }
 
 impl core::fmt::Debug for SnapshotStore {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.debug_struct("SnapshotStore")
-            .field("dir", &self.dir)
-            .finish_non_exhaustive()
+        f.debug_struct("SnapshotStore").field("dir", &self.dir).finish_non_exhaustive()
     }
 }
 
@@ -176,9 +167,7 @@ impl SnapshotStore {
         cluster: ClusterId,
     ) -> Result<Self, SnapshotError> {
         let dir_existed = Files(&*files).list(dir).is_ok();
-        Files(&*files)
-            .create_dir(dir)
-            .map_err(io_error("create", dir))?;
+        Files(&*files).create_dir(dir).map_err(io_error("create", dir))?;
         let store = Self {
             files,
             dir: dir.to_owned(),
@@ -212,9 +201,7 @@ impl SnapshotStore {
     }
 
     fn lock(&self) -> MutexGuard<'_, SortedMap<SnapshotId, StoredSnapshot>> {
-        self.snapshots
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.snapshots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn register(
@@ -243,10 +230,7 @@ impl SnapshotStore {
     }
 
     fn temp_path(&self, manifest: &Manifest, extension: &str) -> PathBuf {
-        self.dir.join(file_name(
-            manifest,
-            &format!("{}.{extension}", self.store_number),
-        ))
+        self.dir.join(file_name(manifest, &format!("{}.{extension}", self.store_number)))
     }
 
     /// Deletes an incomplete file that is no longer wanted. A failed deletion is retried later.
@@ -270,24 +254,15 @@ impl SnapshotStore {
         let opened_scanner = self.open_scanner(&path).ok();
         let large_file_scanner =
             opened_scanner.filter(|scanner| scanner.length() > VERIFIED_ON_OPEN_BYTES_MAX);
-        let trailer_manifest = large_file_scanner
-            .and_then(Scanner::find_trailer)
-            .filter(|m| m.id == id);
+        let trailer_manifest =
+            large_file_scanner.and_then(Scanner::find_trailer).filter(|m| m.id == id);
         let is_verified = trailer_manifest.is_none();
         let manifest_result = trailer_manifest.map_or_else(|| self.verify(&path, id), Ok);
-        self.register(
-            (index, id),
-            path,
-            manifest_result,
-            is_verified,
-            Origin::Inherited,
-        );
+        self.register((index, id), path, manifest_result, is_verified, Origin::Inherited);
     }
 
     fn is_unverified(&self, id: SnapshotId) -> bool {
-        self.lock()
-            .get(&id)
-            .is_some_and(|stored| !stored.is_verified)
+        self.lock().get(&id).is_some_and(|stored| !stored.is_verified)
     }
 
     /// The manifest of a snapshot, if it is stored and intact. The log may refer to it from now on.
@@ -312,10 +287,8 @@ impl SnapshotStore {
     #[must_use]
     pub fn manifests(&self) -> Vec<Manifest> {
         let snapshots = self.lock();
-        let mut manifests: Vec<_> = snapshots
-            .values()
-            .filter_map(|stored| stored.manifest.clone().ok())
-            .collect();
+        let mut manifests: Vec<_> =
+            snapshots.values().filter_map(|stored| stored.manifest.clone().ok()).collect();
         manifests.sort_by_key(|manifest| manifest.index);
         manifests
     }
@@ -332,10 +305,7 @@ impl SnapshotStore {
     #[doc(alias = "verification_errors")]
     pub fn damage(&self) -> Vec<SnapshotError> {
         let snapshots = self.lock();
-        snapshots
-            .values()
-            .filter_map(|stored| stored.manifest.clone().err())
-            .collect()
+        snapshots.values().filter_map(|stored| stored.manifest.clone().err()).collect()
     }
 
     /// Verifies a snapshot again, in case it has been corrupted on disk since the last check. If
@@ -368,12 +338,8 @@ impl SnapshotStore {
     ) -> Result<(), SnapshotError> {
         let path = self.dir.join(file_name(manifest, COMPLETE_EXTENSION));
         self.failed_deletions.cancel(&path);
-        self.files()
-            .rename(temp_path, &path)
-            .map_err(io_error("rename", temp_path))?;
-        self.files()
-            .sync_dir(&self.dir)
-            .map_err(io_error("sync", &self.dir))?;
+        self.files().rename(temp_path, &path).map_err(io_error("rename", temp_path))?;
+        self.files().sync_dir(&self.dir).map_err(io_error("sync", &self.dir))?;
         let index_and_id = (manifest.index, manifest.id);
         self.register(index_and_id, path, Ok(manifest.clone()), true, origin);
         Ok(())
@@ -381,10 +347,7 @@ impl SnapshotStore {
 
     fn lookup(&self, id: SnapshotId) -> Result<(PathBuf, Manifest, Arc<()>), SnapshotError> {
         let stored = self.lock().get(&id).cloned();
-        let stored = stored.ok_or_else(|| SnapshotError::Missing {
-            dir: self.dir.clone(),
-            id,
-        })?;
+        let stored = stored.ok_or_else(|| SnapshotError::Missing { dir: self.dir.clone(), id })?;
         Ok((stored.path, stored.manifest?, stored.readers))
     }
 
@@ -443,7 +406,5 @@ fn file_name(manifest: &Manifest, extension: &str) -> String {
 fn parse_stem(stem: &str) -> Option<(Index, SnapshotId)> {
     let (index, id) = stem.split_once('-')?;
     let index = u64::from_str_radix(index, 16).ok().map(Index)?;
-    u128::from_str_radix(id, 16)
-        .ok()
-        .map(|id| (index, SnapshotId(id)))
+    u128::from_str_radix(id, 16).ok().map(|id| (index, SnapshotId(id)))
 }

@@ -15,9 +15,7 @@ pub struct Outgoing {
 
 impl core::fmt::Debug for Outgoing {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.debug_struct("Outgoing")
-            .field("path", &self.path)
-            .finish_non_exhaustive()
+        f.debug_struct("Outgoing").field("path", &self.path).finish_non_exhaustive()
     }
 }
 
@@ -29,12 +27,7 @@ impl Outgoing {
         path: PathBuf,
         reader_guard: Arc<()>,
     ) -> Self {
-        Self {
-            size,
-            file,
-            path,
-            _reader_guard: reader_guard,
-        }
+        Self { size, file, path, _reader_guard: reader_guard }
     }
 
     /// The size of the file in bytes.
@@ -51,10 +44,7 @@ impl Outgoing {
         let mut bytes = vec![0; bytes_max.min((self.size.saturating_sub(offset)) as usize)];
         let mut filled_len = 0;
         while filled_len < bytes.len() {
-            match self
-                .file
-                .read_at(&mut bytes[filled_len..], offset + filled_len as u64)
-            {
+            match self.file.read_at(&mut bytes[filled_len..], offset + filled_len as u64) {
                 Ok(0) => break,
                 Ok(bytes_read) => filled_len += bytes_read,
                 Err(error) => return Err(io_error("read", &self.path)(error)),

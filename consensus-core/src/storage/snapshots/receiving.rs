@@ -26,22 +26,14 @@ impl SnapshotStore {
     /// If the file differs from the one that was sent, or on an I/O error. The file is then deleted
     /// and may be sent again.
     pub fn finish(&self, incoming: Incoming) -> Result<(), SnapshotError> {
-        let Incoming {
-            manifest,
-            file,
-            path,
-            ..
-        } = incoming;
+        let Incoming { manifest, file, path, .. } = incoming;
         let result = file
             .sync()
             .map_err(io_error("sync", &path))
             .and_then(|()| self.verify(&path, manifest.id))
             .and_then(|verified_manifest| {
-                if (
-                    verified_manifest.index,
-                    verified_manifest.epoch,
-                    verified_manifest.size,
-                ) == (manifest.index, manifest.epoch, manifest.size)
+                if (verified_manifest.index, verified_manifest.epoch, verified_manifest.size)
+                    == (manifest.index, manifest.epoch, manifest.size)
                 {
                     self.publish(&path, &verified_manifest, Origin::Received)
                 } else {

@@ -9,9 +9,7 @@ impl SnapshotStore {
     /// Checkpoints are frequent, and would delete it before a transfer can open or resume it.
     #[must_use]
     pub fn retain_full(&self) -> Retained {
-        Retained {
-            _retainers: Arc::clone(&self.retainers),
-        }
+        Retained { _retainers: Arc::clone(&self.retainers) }
     }
 
     /// Deletes the snapshots older than `id`, including corrupt ones, unless they are being read.
@@ -45,19 +43,12 @@ impl SnapshotStore {
                     is_obsolete(stored) && retained_full_snapshot != Some((stored.index, *id))
                 });
             *snapshots = remaining_snapshots;
-            obsolete_snapshots
-                .into_values()
-                .map(|stored| stored.path)
-                .collect()
+            obsolete_snapshots.into_values().map(|stored| stored.path).collect()
         };
-        let deletion_results = obsolete_paths
-            .iter()
-            .map(|path| self.failed_deletions.delete(self.files(), path));
+        let deletion_results =
+            obsolete_paths.iter().map(|path| self.failed_deletions.delete(self.files(), path));
         let errors = deletion_results.filter_map(Result::err).collect::<Vec<_>>();
-        errors
-            .into_iter()
-            .next()
-            .map_or(Ok(obsolete_paths.len()), Err)
+        errors.into_iter().next().map_or(Ok(obsolete_paths.len()), Err)
     }
 
     /// Deletes the snapshots that an earlier process completed but never recorded in the log. They

@@ -44,9 +44,8 @@ impl SnapshotStore {
         }
         let snapshots = self.lock();
         let kind_of = |id: &SnapshotId| (id.is_checkpoint(), id.is_self_contained());
-        let same_kind_snapshots = snapshots
-            .iter()
-            .filter(|(id, _)| kind_of(id) == kind_of(&manifest.id));
+        let same_kind_snapshots =
+            snapshots.iter().filter(|(id, _)| kind_of(id) == kind_of(&manifest.id));
         let mut damaged_snapshots = same_kind_snapshots.filter(|(_, stored)| stored.is_damaged());
         let damaged_snapshot = damaged_snapshots.find(|(_, stored)| stored.index == manifest.index);
         let damaged_snapshot = damaged_snapshot.map(|(id, stored)| (*id, stored.clone()));
@@ -64,11 +63,7 @@ impl SnapshotStore {
         let path = self.temp_path(manifest, WRITING_EXTENSION);
         let file = self.create(&path)?;
         // Iterating the chunks runs application code, which may panic.
-        let mut guard = TempFileGuard {
-            store: self,
-            path: &path,
-            is_complete: false,
-        };
+        let mut guard = TempFileGuard { store: self, path: &path, is_complete: false };
         let direct_file = self.files().open_direct(&path);
         let result = Writer::new((&*file, direct_file), &path, damaged_lengths)
             .write(self.cluster, manifest, chunks, &should_continue)
@@ -76,12 +71,8 @@ impl SnapshotStore {
                 if !should_continue() {
                     return Err(SnapshotError::Stopped { file: path.clone() });
                 }
-                let manifest = Manifest {
-                    size,
-                    ..manifest.clone()
-                };
-                self.publish(&path, &manifest, Origin::Taken)
-                    .map(|()| manifest)
+                let manifest = Manifest { size, ..manifest.clone() };
+                self.publish(&path, &manifest, Origin::Taken).map(|()| manifest)
             });
         guard.is_complete = result.is_ok();
         result

@@ -37,18 +37,12 @@ struct GroupUsage {
 
 impl RecordCollector {
     pub(super) const fn new(selection: Selection) -> Self {
-        Self {
-            selection,
-            by_group: BTreeMap::new(),
-            usage_by_group: BTreeMap::new(),
-        }
+        Self { selection, by_group: BTreeMap::new(), usage_by_group: BTreeMap::new() }
     }
 
     /// The newest record of `group` that was dropped to stay within the size limit.
     pub(super) fn last_dropped(&self, group: GroupId) -> Lsn {
-        self.usage_by_group
-            .get(&group)
-            .map_or(Lsn::ZERO, |usage| usage.last_dropped)
+        self.usage_by_group.get(&group).map_or(Lsn::ZERO, |usage| usage.last_dropped)
     }
 
     /// Adds the records of a frame, if they are wanted.

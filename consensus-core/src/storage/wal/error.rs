@@ -157,12 +157,7 @@ pub struct Damage {
 
 impl Damage {
     pub(super) fn new(file: PathBuf, offset: u64, description: &str) -> Self {
-        Self {
-            file,
-            offset,
-            what: description.to_string(),
-            lost: None,
-        }
+        Self { file, offset, what: description.to_string(), lost: None }
     }
 }
 
@@ -172,9 +167,5 @@ pub(super) fn io_error(
     file: impl Into<PathBuf>,
 ) -> impl FnOnce(io::Error) -> OpenError {
     let file = file.into();
-    move |source| OpenError::Io {
-        operation,
-        file,
-        source,
-    }
+    move |source| OpenError::Io { operation, file, source }
 }

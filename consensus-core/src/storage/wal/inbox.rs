@@ -119,10 +119,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl Inbox {
     pub(super) fn new() -> Self {
-        Self {
-            simulated: platform::simulated(),
-            ..Self::default()
-        }
+        Self { simulated: platform::simulated(), ..Self::default() }
     }
 
     pub(super) fn simulated(&self) -> Option<&dyn Simulated> {
@@ -199,9 +196,7 @@ impl Inbox {
                 return Ok(WakeReason::Work);
             }
             let (lazy_deadline, now) = (
-                inner
-                    .oldest_queued_at
-                    .map(|oldest_queued_at| oldest_queued_at + lazy_timeout),
+                inner.oldest_queued_at.map(|oldest_queued_at| oldest_queued_at + lazy_timeout),
                 self.now(),
             );
             if lazy_deadline.is_some_and(|lazy_deadline| lazy_deadline <= now) {
@@ -219,12 +214,10 @@ impl Inbox {
     /// Waits for `duration`, or until the log is being closed.
     pub(super) async fn pause(&self, duration: Duration) {
         let deadline = self.now() + duration;
-        self.wait_for(
-            |inner| match deadline.saturating_duration_since(self.now()) {
-                remaining if remaining.is_zero() || inner.is_stopping => Ok(()),
-                remaining => Err(Some(remaining)),
-            },
-        )
+        self.wait_for(|inner| match deadline.saturating_duration_since(self.now()) {
+            remaining if remaining.is_zero() || inner.is_stopping => Ok(()),
+            remaining => Err(Some(remaining)),
+        })
         .await;
     }
 
@@ -233,8 +226,7 @@ impl Inbox {
         if let Some(process) = self.simulated() {
             let deadline = self.now() + process.sync_latency();
             let is_sync_finished = || self.is_urgent() || deadline <= self.now();
-            self.wait_for(|_| is_sync_finished().then_some(()).ok_or(None))
-                .await;
+            self.wait_for(|_| is_sync_finished().then_some(()).ok_or(None)).await;
         }
     }
 
@@ -254,10 +246,7 @@ impl Inbox {
                 };
                 inner.is_writer_asleep = true;
                 inner = match timeout {
-                    None => self
-                        .wakeup
-                        .wait(inner)
-                        .unwrap_or_else(PoisonError::into_inner),
+                    None => self.wakeup.wait(inner).unwrap_or_else(PoisonError::into_inner),
                     Some(timeout) => {
                         let wait_result = self.wakeup.wait_timeout(inner, timeout);
                         wait_result.unwrap_or_else(PoisonError::into_inner).0
@@ -345,8 +334,7 @@ impl Inbox {
     fn update_reclaim(&self, update_requests: impl FnOnce(&mut BTreeMap<GroupId, Lsn>)) {
         let mut requests = lock(&self.reclaim_requests);
         update_requests(&mut requests);
-        self.needs_reclaim
-            .store(!requests.is_empty(), Ordering::Release);
+        self.needs_reclaim.store(!requests.is_empty(), Ordering::Release);
     }
 
     pub(super) fn reclaim_request(&self, group: GroupId) -> Option<Lsn> {

@@ -72,10 +72,7 @@ impl RecordIndex {
                 (extent.last_lsn, extent.location.byte_range.end) =
                     (last_lsn, location.byte_range.end);
             }
-            _ => extents.push_back(Extent {
-                last_lsn,
-                location: location.clone(),
-            }),
+            _ => extents.push_back(Extent { last_lsn, location: location.clone() }),
         }
     }
 

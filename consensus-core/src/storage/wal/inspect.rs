@@ -105,12 +105,7 @@ pub struct FlawReport {
 pub fn whose(dir: &Path) -> Result<(Identity, DiskId), OpenError> {
     let files = Files(&RealFileSystem);
     let stored_identity = read_identity(files, dir, &list_files(files, dir)?, None)?;
-    let StoredIdentity {
-        cluster,
-        node,
-        disk,
-        ..
-    } = stored_identity;
+    let StoredIdentity { cluster, node, disk, .. } = stored_identity;
     Ok((Identity { cluster, node }, disk))
 }
 
@@ -133,18 +128,10 @@ pub fn inspect_on(files: &dyn FileSystem, dir: &Path) -> Result<Inspection, Open
     let file_names = list_files(files, dir)?;
     let stored_identity = read_identity(files, dir, &file_names, None)?;
     let mut segments = BTreeMap::new();
-    let recovery_result = recover(
-        files,
-        dir,
-        &file_names,
-        stored_identity,
-        &mut |scanned_segment| {
-            segments.insert(
-                scanned_segment.header.number,
-                segment_report(dir, scanned_segment),
-            );
-        },
-    );
+    let recovery_result =
+        recover(files, dir, &file_names, stored_identity, &mut |scanned_segment| {
+            segments.insert(scanned_segment.header.number, segment_report(dir, scanned_segment));
+        });
     let (torn_tail, problem) = match recovery_result {
         Ok(log) => (log.torn_tail, None),
         Err(problem) => (None, Some(problem)),
@@ -220,22 +207,14 @@ fn segment_report(dir: &Path, segment: &ScannedSegment) -> SegmentReport {
         } else {
             report.groups += 1;
         }
-        write_group
-            .frames
-            .iter()
-            .for_each(|frame| add_frame(&mut report, frame));
+        write_group.frames.iter().for_each(|frame| add_frame(&mut report, frame));
     }
     report
 }
 
 fn add_frame(report: &mut SegmentReport, frame: &Frame) {
     match frame {
-        Frame::Records {
-            group,
-            first: first_lsn,
-            ends,
-            ..
-        } => {
+        Frame::Records { group, first: first_lsn, ends, .. } => {
             let Some(payload_bytes) = ends.last() else {
                 return;
             };
@@ -248,10 +227,7 @@ fn add_frame(report: &mut SegmentReport, frame: &Frame) {
             range.last = last_lsn;
             range.bytes += u64::from(*payload_bytes);
         }
-        Frame::Release {
-            group,
-            before: before_lsn,
-        } => {
+        Frame::Release { group, before: before_lsn } => {
             report.released.insert(*group, *before_lsn);
         }
     }
@@ -300,21 +276,14 @@ impl fmt::Display for SegmentReport {
         )?;
         for (group, range) in &self.records {
             let (first, last, bytes) = (range.first, range.last, range.bytes);
-            writeln!(
-                f,
-                "           group {group}  records {first}..={last}  {bytes} bytes"
-            )?;
+            writeln!(f, "           group {group}  records {first}..={last}  {bytes} bytes")?;
         }
         for (group, before_lsn) in &self.released {
             writeln!(f, "           group {group}  released before {before_lsn}")?;
         }
         if let Some(flaw) = &self.flaw {
             let kind = if flaw.sealed { "damaged" } else { "torn" };
-            writeln!(
-                f,
-                "           {kind} at byte {}: {}",
-                flaw.offset, flaw.what
-            )?;
+            writeln!(f, "           {kind} at byte {}: {}", flaw.offset, flaw.what)?;
         }
         Ok(())
     }

@@ -124,12 +124,7 @@ impl Ledger {
             is_needed: false,
         });
         record_range.last = last_lsn;
-        let released_before = || {
-            self.released_before
-                .get(&group)
-                .copied()
-                .unwrap_or_default()
-        };
+        let released_before = || self.released_before.get(&group).copied().unwrap_or_default();
         if !record_range.is_needed && last_lsn >= released_before() {
             record_range.is_needed = true;
             segment.pin_count += 1;
@@ -178,10 +173,7 @@ impl Ledger {
 
     /// The LSN before which the records of `group` are released.
     pub(super) fn released_before(&self, group: GroupId) -> Lsn {
-        self.released_before
-            .get(&group)
-            .copied()
-            .unwrap_or_default()
+        self.released_before.get(&group).copied().unwrap_or_default()
     }
 
     pub(super) fn oldest_segment(&self) -> u64 {
@@ -237,14 +229,9 @@ impl Ledger {
     ) -> Option<BTreeMap<GroupId, Lsn>> {
         let (segment_limit, spared_count) = (segment_limit.max(1), segment_limit.max(2) / 2);
         let segments = self.segments.iter();
-        let unneeded_count = segments
-            .take_while(|segment| segment.pin_count == 0)
-            .count();
+        let unneeded_count = segments.take_while(|segment| segment.pin_count == 0).count();
         let needed_segment_count = self.segments.len() - unneeded_count;
-        let oldest_needed_segment = self
-            .segments
-            .get(unneeded_count)
-            .map(|segment| segment.number);
+        let oldest_needed_segment = self.segments.get(unneeded_count).map(|segment| segment.number);
         let is_fulfilled = |request: &mut ReclaimRequest| {
             oldest_needed_segment
                 .is_none_or(|oldest_needed_segment| oldest_needed_segment > request.last_segment)
@@ -271,10 +258,8 @@ impl Ledger {
             |count: usize| self.segments[self.segments.len() - count].number;
         // `last_segment` is the newest segment that must go. Records in `first_spared_segment` and later segments
         // need not be rewritten.
-        let (last_segment, first_spared_segment) = (
-            segment_number_from_end(segment_limit + 1),
-            segment_number_from_end(spared_count),
-        );
+        let (last_segment, first_spared_segment) =
+            (segment_number_from_end(segment_limit + 1), segment_number_from_end(spared_count));
         let mut reclaim_lsns = BTreeMap::new();
         let old_segments = self.segments.iter();
         for segment in old_segments.take_while(|segment| segment.number <= last_segment) {
@@ -296,17 +281,10 @@ impl Ledger {
     /// The first LSN of `group` in segment `segment_number` or later, or its next LSN if it has no record
     /// there.
     fn first_lsn_from(&self, group: GroupId, segment_number: u64) -> Lsn {
-        let mut newer_segments = self
-            .segments
-            .iter()
-            .filter(|segment| segment.number >= segment_number);
+        let mut newer_segments =
+            self.segments.iter().filter(|segment| segment.number >= segment_number);
         newer_segments
-            .find_map(|segment| {
-                segment
-                    .groups
-                    .get(&group)
-                    .map(|record_range| record_range.first)
-            })
+            .find_map(|segment| segment.groups.get(&group).map(|record_range| record_range.first))
             .unwrap_or_else(|| self.last_lsn(group).next())
     }
 }
@@ -332,9 +310,8 @@ mod tests {
             };
             write_segments(&mut ledger, 42);
             // Forty segments are rewritten.
-            let reclaim_before = ledger
-                .start_reclaim(4, segment_capacity)
-                .expect("it is long")[&GROUP];
+            let reclaim_before =
+                ledger.start_reclaim(4, segment_capacity).expect("it is long")[&GROUP];
             write_segments(&mut ledger, 40);
             ledger.release(GROUP, reclaim_before);
             while ledger.deletable_segment().is_some() {
@@ -345,10 +322,7 @@ mod tests {
             }
             ledger.segment_count()
         };
-        assert_eq!(
-            (segments_at_reclaim(usize::MAX), segments_at_reclaim(125)),
-            (83, 61)
-        );
+        assert_eq!((segments_at_reclaim(usize::MAX), segments_at_reclaim(125)), (83, 61));
     }
 
     /// Compares the counters with a scan of every group in every segment.
@@ -357,9 +331,7 @@ mod tests {
         let (mut ledger, mut requests, mut request_count) = (Ledger::default(), BTreeMap::new(), 0);
         let mut rng_state = 1_u64;
         let mut random_below = |bound: u64| {
-            rng_state = rng_state
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1);
+            rng_state = rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             (rng_state >> 33) % bound
         };
         for step in 0..10_000 {
@@ -369,11 +341,7 @@ mod tests {
             let group = GroupId(random_below(9) as u32);
             let last_lsn = ledger.last_lsn(group);
             if random_below(3) > 0 {
-                ledger.append(
-                    group,
-                    last_lsn.next(),
-                    Lsn(last_lsn.0 + 1 + random_below(3)),
-                );
+                ledger.append(group, last_lsn.next(), Lsn(last_lsn.0 + 1 + random_below(3)));
             } else if ledger.release(group, Lsn(last_lsn.0 + 1 - random_below(4).min(last_lsn.0))) {
                 requests.remove(&group);
             }
@@ -395,10 +363,7 @@ mod tests {
                     pinning_groups.extend(needing_groups);
                 }
             }
-            assert!(
-                requests.keys().eq(&pinning_groups),
-                "{requests:?}, not {pinning_groups:?}"
-            );
+            assert!(requests.keys().eq(&pinning_groups), "{requests:?}, not {pinning_groups:?}");
         }
         assert!(request_count > 10, "asked {request_count} times");
     }

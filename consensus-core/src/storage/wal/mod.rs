@@ -214,13 +214,7 @@ impl Wal {
         options: Options,
         completion: impl Completion,
     ) -> Result<Opened, OpenError> {
-        Self::open_on(
-            platform::files(),
-            dir,
-            expected_identity,
-            options,
-            completion,
-        )
+        Self::open_on(platform::files(), dir, expected_identity, options, completion)
     }
 
     /// Like [`Wal::open`], on any file system.
@@ -284,14 +278,7 @@ impl Wal {
                 GroupRecords::from(newest_records.remove(&group).unwrap_or_default());
             let records_on_disk = GroupRecords::on_disk(opened.wal.reader.clone(), group, last_lsn);
             let is_complete = records_in_memory.first() == records_on_disk.first();
-            (
-                group,
-                if is_complete {
-                    records_in_memory
-                } else {
-                    records_on_disk
-                },
-            )
+            (group, if is_complete { records_in_memory } else { records_on_disk })
         };
         let records = opened.groups().map(records_of).collect();
         Ok((opened, records))
@@ -309,14 +296,7 @@ impl Wal {
             (1024..=FILE_BYTES_MAX / 2).contains(&options.segment_bytes),
             "a segment has 2^10 to 2^29 bytes"
         );
-        open::open(
-            file_system,
-            dir,
-            expected_identity,
-            options,
-            completion,
-            selection,
-        )
+        open::open(file_system, dir, expected_identity, options, completion, selection)
     }
 
     fn new(
@@ -347,10 +327,7 @@ impl Wal {
             "records of group {} are numbered without a gap",
             append.group
         );
-        assert!(
-            command.encoded_len() <= FILE_BYTES_MAX / 2,
-            "a batch is bounded by the driver"
-        );
+        assert!(command.encoded_len() <= FILE_BYTES_MAX / 2, "a batch is bounded by the driver");
         *last_lsn = append.last();
         let (is_forced, bytes) = (append.forced, command.bytes());
         self.inbox.push(command, is_forced, bytes);
@@ -387,8 +364,7 @@ impl Disk for Wal {
             *released_before = before_lsn;
             // Before the writer deletes any segment: a reader that starts now must not need one.
             self.reader.index.release(group, before_lsn);
-            self.inbox
-                .push(Command::Release(group, before_lsn), false, 0);
+            self.inbox.push(Command::Release(group, before_lsn), false, 0);
         }
     }
 

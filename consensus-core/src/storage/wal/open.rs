@@ -56,9 +56,7 @@ impl Opened {
     /// Every group that has ever written here, with its last LSN, even if all its records are
     /// released.
     pub fn groups(&self) -> impl Iterator<Item = (GroupId, Lsn)> + '_ {
-        self.durable_lsns
-            .iter()
-            .map(|(group, last_lsn)| (*group, *last_lsn))
+        self.durable_lsns.iter().map(|(group, last_lsn)| (*group, *last_lsn))
     }
 
     /// The last durable LSN of `group`, even if that record is released. The next record follows
@@ -145,11 +143,7 @@ pub fn format_on(
 ) -> Result<(), FormatError> {
     let format_error = |operation, file: &Path| {
         let file = file.to_owned();
-        move |source| FormatError::Io {
-            operation,
-            file,
-            source,
-        }
+        move |source| FormatError::Io { operation, file, source }
     };
     let files = Files(files);
     let dir_existed = files.list(dir).is_ok();
@@ -160,10 +154,7 @@ pub fn format_on(
         |name: &String| ![LOCK_FILE, IDENTITY_TEMP_FILE, LOST_AND_FOUND].contains(&name.as_str());
     let existing_name = file_names.into_iter().find(prevents_format);
     if let Some(existing_name) = existing_name {
-        return Err(FormatError::NotEmpty {
-            dir: dir.to_owned(),
-            found: existing_name,
-        });
+        return Err(FormatError::NotEmpty { dir: dir.to_owned(), found: existing_name });
     }
     // Test the directory sync before creating files, so that a failure leaves it empty.
     files.sync_dir(dir).map_err(format_error("sync", dir))?;
@@ -207,22 +198,14 @@ pub(super) fn open(
     let lock = lock(file_system, dir)?;
     let file_names = list_files(file_system, dir)?;
     let stored_identity = read_identity(file_system, dir, &file_names, Some(expected_identity))?;
-    let mut recovered_log = recover_selected(
-        file_system,
-        dir,
-        &file_names,
-        stored_identity,
-        selection,
-        &mut |_| {},
-    )?;
+    let mut recovered_log =
+        recover_selected(file_system, dir, &file_names, stored_identity, selection, &mut |_| {})?;
     let reader = Arc::new(Reader {
         files: Arc::clone(&files),
         dir: dir.to_owned(),
         index: recovered_log.ledger.index.clone(),
     });
-    let segment_bytes = options
-        .segment_bytes
-        .min(segment_bytes_max_for(file_system.capacity(dir)));
+    let segment_bytes = options.segment_bytes.min(segment_bytes_max_for(file_system.capacity(dir)));
     let mut log_dir = LogDir {
         has_reserve: recover_reserve(
             file_system,
@@ -276,12 +259,7 @@ pub(super) fn open(
         wal: Wal::new(inbox, writer, lock, durable_lsns.clone(), reader),
         boot,
         disk,
-        records: recovered_log
-            .records
-            .by_group
-            .into_values()
-            .flatten()
-            .collect(),
+        records: recovered_log.records.by_group.into_values().flatten().collect(),
         report,
         durable_lsns,
     })
@@ -290,9 +268,7 @@ pub(super) fn open(
 /// Locks the log. Earlier releases lock only the lock file. An operator may delete that as a
 /// leftover, so the directory is locked too where supported.
 fn lock(files: Files<'_>, dir: &Path) -> Result<Box<dyn Send>, OpenError> {
-    let locked_error = || OpenError::Locked {
-        dir: dir.to_owned(),
-    };
+    let locked_error = || OpenError::Locked { dir: dir.to_owned() };
     let dir_lock = match files.lock_dir(dir) {
         _ if platform::NodeBug::UnlockedDirectory.is_planted() => None,
         Ok(None) => return Err(locked_error()),
@@ -300,9 +276,7 @@ fn lock(files: Files<'_>, dir: &Path) -> Result<Box<dyn Send>, OpenError> {
         Err(_) => None,
     };
     let lock_path = dir.join(LOCK_FILE);
-    let file_lock = files
-        .lock(&lock_path)
-        .map_err(io_error("lock", &lock_path))?;
+    let file_lock = files.lock(&lock_path).map_err(io_error("lock", &lock_path))?;
     Ok(Box::new((file_lock.ok_or_else(locked_error)?, dir_lock)))
 }
 
@@ -334,9 +308,7 @@ fn recover_reserve(
     };
     if is_intact {
         // A full XFS rejects this even if the space is already allocated.
-        let _ = files
-            .open(&path)
-            .and_then(|file| file.allocate(reserve_bytes));
+        let _ = files.open(&path).and_then(|file| file.allocate(reserve_bytes));
     } else {
         files.remove(&path).map_err(io_error("delete", &path))?;
     }
@@ -357,13 +329,9 @@ fn prepare_boot(log_dir: &mut LogDir, log: &RecoveredLog) -> Result<Boot, OpenEr
     if let Some(newest_segment) = log.newest_segment {
         // Truncate a torn tail, and free the preallocated space.
         let path = log_dir.dir.join(segment_name(newest_segment.number));
-        let file = log_dir
-            .files()
-            .open(&path)
-            .map_err(io_error("open", &path))?;
+        let file = log_dir.files().open(&path).map_err(io_error("open", &path))?;
         if newest_segment.length > newest_segment.end {
-            file.set_len(newest_segment.end)
-                .map_err(io_error("cut", &path))?;
+            file.set_len(newest_segment.end).map_err(io_error("cut", &path))?;
         }
         // Sync even without a truncation. A process killed between a write and its sync leaves a
         // valid write group in the page cache only, and it is about to be reported as durable.
@@ -381,15 +349,9 @@ fn prepare_boot(log_dir: &mut LogDir, log: &RecoveredLog) -> Result<Boot, OpenEr
     let sync_result = log_dir.sync_dir();
     sync_result.map_err(|failure| to_open_error(&log_dir.dir, failure))?;
     // An interrupted start may have used a boot number that the identity file does not record.
-    let segment_boot = log
-        .newest_segment
-        .map_or(Boot(0), |newest_segment| newest_segment.boot);
+    let segment_boot = log.newest_segment.map_or(Boot(0), |newest_segment| newest_segment.boot);
     let boot = log_dir.identity.boot.max(segment_boot);
-    Ok(Boot(
-        boot.0
-            .checked_add(1)
-            .expect("a node starts fewer than 2^32 times"),
-    ))
+    Ok(Boot(boot.0.checked_add(1).expect("a node starts fewer than 2^32 times")))
 }
 
 /// Rewrites `range` in place. After a failed sync, the kernel marks pages clean that never reached
@@ -440,18 +402,15 @@ fn create_first_segment(
         chain_crc: newest_segment.map_or(0, |newest_segment| newest_segment.chain_crc),
         positions: log.ledger.positions(),
     };
-    let mut segment = log_dir
-        .create_segment_to_fit(&header)
-        .map_err(|failure| to_open_error(&dir, failure))?;
+    let mut segment =
+        log_dir.create_segment_to_fit(&header).map_err(|failure| to_open_error(&dir, failure))?;
     let identity = StoredIdentity {
         boot,
         segment: header.number,
         sequence: header.sequence,
         ..stored_identity
     };
-    log_dir
-        .activate(&mut segment, identity)
-        .map_err(|failure| to_open_error(&dir, failure))?;
+    log_dir.activate(&mut segment, identity).map_err(|failure| to_open_error(&dir, failure))?;
     Ok((segment, newest_segment))
 }
 
@@ -470,11 +429,9 @@ fn delete_released(log_dir: &mut LogDir, log: &mut RecoveredLog) -> Result<(), W
 fn to_open_error(dir: &Path, failure: WriteFailure) -> OpenError {
     match failure {
         WriteFailure::Full => OpenError::Full { dir: dir.into() },
-        WriteFailure::Broken(DiskFailure::Broken {
-            operation,
-            file,
-            reason,
-        }) => io_error(operation, file)(io::Error::other(reason)),
+        WriteFailure::Broken(DiskFailure::Broken { operation, file, reason }) => {
+            io_error(operation, file)(io::Error::other(reason))
+        }
         WriteFailure::Broken(failure) => io_error("open", dir)(io::Error::other(failure)),
     }
 }

@@ -70,12 +70,7 @@ pub fn places_on(files: &dyn FileSystem, dir: &Path) -> Result<Vec<RecordPlace>,
 }
 
 fn frame_locations(file: &Path, frame: &Frame) -> Vec<RecordPlace> {
-    let Frame::Records {
-        group,
-        first: first_lsn,
-        payload_offset,
-        ends: end_offsets,
-    } = frame
+    let Frame::Records { group, first: first_lsn, payload_offset, ends: end_offsets } = frame
     else {
         return Vec::new();
     };

@@ -66,11 +66,7 @@ impl Queue {
     }
 
     fn fill_round_robin(&mut self) {
-        let Self {
-            next_batch,
-            deferred_commands,
-            round_robin_groups,
-        } = self;
+        let Self { next_batch, deferred_commands, round_robin_groups } = self;
         let mut batch_bytes = 0;
         round_robin_groups.retain(|group| {
             let Some(queue) = deferred_commands.get_mut(group) else {
@@ -169,12 +165,8 @@ mod tests {
             }
         }
         let lsns_up_to = |last_lsn: u64| (1..=last_lsn).collect::<Vec<_>>();
-        let expected = [
-            (1, lsns_up_to(5)),
-            (2, lsns_up_to(5)),
-            (3, lsns_up_to(5)),
-            (4, lsns_up_to(4)),
-        ];
+        let expected =
+            [(1, lsns_up_to(5)), (2, lsns_up_to(5)), (3, lsns_up_to(5)), (4, lsns_up_to(4))];
         assert_eq!(written_lsns, expected.into());
     }
 

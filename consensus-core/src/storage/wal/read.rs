@@ -62,17 +62,11 @@ pub fn read_short_groups(
 ) -> Result<BTreeMap<GroupId, Option<Vec<Recovered>>>, OpenError> {
     let by_group = read_durable(files, dir, last_lsns, bytes_max)?;
     let records_within_limit = |group_read: GroupRead| {
-        let bytes: usize = group_read
-            .records
-            .iter()
-            .map(|record| record.bytes.len())
-            .sum();
+        let bytes: usize = group_read.records.iter().map(|record| record.bytes.len()).sum();
         (group_read.is_complete && bytes <= bytes_max).then_some(group_read.records)
     };
     let by_group = by_group.into_iter();
-    Ok(by_group
-        .map(|(group, group_read)| (group, records_within_limit(group_read)))
-        .collect())
+    Ok(by_group.map(|(group, group_read)| (group, records_within_limit(group_read))).collect())
 }
 
 /// Like [`read_group`], but the last records may still be waiting for space on a full disk.

@@ -80,44 +80,25 @@ pub(super) fn read_identity(
             let description = "the log has segments but no identity file";
             return Err(Damage::new(file, 0, description).into());
         }
-        return Err(OpenError::NotFormatted {
-            dir: dir.to_owned(),
-        });
+        return Err(OpenError::NotFormatted { dir: dir.to_owned() });
     }
-    let bytes = files
-        .read(&file, FILE_BYTES_MAX)
-        .map_err(io_error("read", &file))?;
+    let bytes = files.read(&file, FILE_BYTES_MAX).map_err(io_error("read", &file))?;
     let stored_identity = StoredIdentity::decode(&bytes).map_err(|flaw| match flaw {
-        Flaw::Version(version) => OpenError::Version {
-            file: file.clone(),
-            found: version,
-            known: NO_DOWNGRADE_VERSION,
-        },
+        Flaw::Version(version) => {
+            OpenError::Version { file: file.clone(), found: version, known: NO_DOWNGRADE_VERSION }
+        }
         Flaw::Corrupt(_) | Flaw::InvalidContent(_) => flaw_to_error(&file, 0, flaw),
     })?;
     if let Some(expected_identity) = expected_identity {
-        check_equal(
-            &file,
-            "cluster",
-            &expected_identity.cluster,
-            &stored_identity.cluster,
-        )?;
-        check_equal(
-            &file,
-            "node",
-            &expected_identity.node,
-            &stored_identity.node,
-        )?;
+        check_equal(&file, "cluster", &expected_identity.cluster, &stored_identity.cluster)?;
+        check_equal(&file, "node", &expected_identity.node, &stored_identity.node)?;
     }
     Ok(stored_identity)
 }
 
 /// The segment numbers among `file_names`, in ascending order.
 pub(super) fn segment_numbers(file_names: &[String]) -> Vec<u64> {
-    let mut numbers: Vec<u64> = file_names
-        .iter()
-        .filter_map(|n| segment_number(n))
-        .collect();
+    let mut numbers: Vec<u64> = file_names.iter().filter_map(|n| segment_number(n)).collect();
     numbers.sort_unstable();
     numbers
 }
@@ -130,14 +111,7 @@ pub(super) fn recover(
     stored_identity: StoredIdentity,
     visit_segment: &mut dyn FnMut(&ScannedSegment),
 ) -> Result<RecoveredLog, OpenError> {
-    recover_selected(
-        files,
-        dir,
-        file_names,
-        stored_identity,
-        Selection::Nothing,
-        visit_segment,
-    )
+    recover_selected(files, dir, file_names, stored_identity, Selection::Nothing, visit_segment)
 }
 
 /// Like [`recover`], but keeps the records in `selection` in memory.
@@ -220,12 +194,7 @@ impl<'a> Validator<'a> {
             torn_tail: None,
             leftover_segments,
         };
-        let validator = Self {
-            files,
-            dir,
-            log,
-            base_lsns: Vec::new(),
-        };
+        let validator = Self { files, dir, log, base_lsns: Vec::new() };
         (validator, log_segments)
     }
 
@@ -250,9 +219,7 @@ impl<'a> Validator<'a> {
                 }
             };
             if let Some(loaded_segment) = pending_segment.replace(next_segment) {
-                let successor = pending_segment
-                    .as_ref()
-                    .map(|next_segment| &next_segment.header);
+                let successor = pending_segment.as_ref().map(|next_segment| &next_segment.header);
                 self.validate_segment(loaded_segment, successor, visit_segment)?;
             }
         }
@@ -268,10 +235,8 @@ impl<'a> Validator<'a> {
 
     fn load(&self, segment_number: u64) -> Result<LoadedSegment, OpenError> {
         let file = self.path(segment_number);
-        let (bytes, written_len) = self
-            .files
-            .read_written(&file, FILE_BYTES_MAX)
-            .map_err(io_error("read", &file))?;
+        let (bytes, written_len) =
+            self.files.read_written(&file, FILE_BYTES_MAX).map_err(io_error("read", &file))?;
         let (header, seed) =
             SegmentHeader::decode(&bytes).map_err(|flaw| flaw_to_error(&file, 0, flaw))?;
         let stored_identity = &self.log.identity;
@@ -282,12 +247,7 @@ impl<'a> Validator<'a> {
             let reason = format!("it was written as segment {}", header.number);
             return Err(OpenError::OlderCopy { file, why: reason });
         }
-        Ok(LoadedSegment {
-            header,
-            seed,
-            bytes,
-            written_len,
-        })
+        Ok(LoadedSegment { header, seed, bytes, written_len })
     }
 
     /// Validates one segment. `successor` is the header of its successor, if it has one.
@@ -320,15 +280,9 @@ impl<'a> Validator<'a> {
         }
         self.log.ledger.add_segment(segment.header.number, length);
         for position in &segment.header.positions {
-            self.log
-                .ledger
-                .release(position.group, position.released_before);
+            self.log.ledger.release(position.group, position.released_before);
         }
-        self.collect_records(
-            &file,
-            &segment.scan,
-            (&loaded_segment.bytes, loaded_segment.seed),
-        )?;
+        self.collect_records(&file, &segment.scan, (&loaded_segment.bytes, loaded_segment.seed))?;
         match successor {
             Some(successor) => self.check_successor(&file, &segment, successor)?,
             None => self.check_tail(&file, &segment)?,
@@ -336,11 +290,7 @@ impl<'a> Validator<'a> {
         self.log.newest_segment = Some(NewestSegment {
             number: segment.header.number,
             end: segment.scan.end,
-            last_group_offset: segment
-                .scan
-                .groups
-                .last()
-                .map_or(segment.scan.end, |g| g.offset),
+            last_group_offset: segment.scan.groups.last().map_or(segment.scan.end, |g| g.offset),
             length,
             sequence: segment.scan.sequence,
             chain_crc: segment.scan.chain_crc,
@@ -352,9 +302,7 @@ impl<'a> Validator<'a> {
     fn set_base_lsns(&mut self, header: &SegmentHeader) {
         for position in &header.positions {
             self.base_lsns.push((position.group, position.last_lsn));
-            self.log
-                .ledger
-                .set_base_lsn(position.group, position.last_lsn);
+            self.log.ledger.set_base_lsn(position.group, position.last_lsn);
         }
     }
 
@@ -370,10 +318,7 @@ impl<'a> Validator<'a> {
             self.log.ledger.record_write(seed, write_group.offset..end);
             for frame in &write_group.frames {
                 match frame {
-                    Frame::Release {
-                        group,
-                        before: before_lsn,
-                    } => {
+                    Frame::Release { group, before: before_lsn } => {
                         self.log.ledger.release(*group, *before_lsn);
                     }
                     Frame::Records {
@@ -399,9 +344,7 @@ impl<'a> Validator<'a> {
                         let last_lsn = Lsn(first_lsn.0 + record_count - 1);
                         self.log.ledger.append(*group, *first_lsn, last_lsn);
                         let payload = &bytes[*payload_offset as usize..];
-                        self.log
-                            .records
-                            .add_frame(*group, *first_lsn, payload, end_offsets);
+                        self.log.records.add_frame(*group, *first_lsn, payload, end_offsets);
                     }
                 }
             }
@@ -418,17 +361,12 @@ impl<'a> Validator<'a> {
     ) -> Result<(), OpenError> {
         let scan = &segment.scan;
         if segment.header.boot > successor.boot {
-            let reason = format!(
-                "boot {} follows boot {}",
-                successor.boot, segment.header.boot
-            );
+            let reason = format!("boot {} follows boot {}", successor.boot, segment.header.boot);
             let file = self.path(successor.number);
             return Err(OpenError::OlderCopy { file, why: reason });
         }
-        let proven_lsns = successor
-            .positions
-            .iter()
-            .map(|position| (position.group, position.last_lsn));
+        let proven_lsns =
+            successor.positions.iter().map(|position| (position.group, position.last_lsn));
         // A segment is synced before its successor is created, so a defect here is never a torn
         // write.
         if let Some(stop) = &scan.stop {
@@ -486,11 +424,7 @@ impl<'a> Validator<'a> {
         let (stored_identity, header) = (&self.log.identity, &segment.header);
         if header.number == stored_identity.segment && header.boot != stored_identity.boot {
             let (file, file_boot, log_boot) = if header.boot > stored_identity.boot {
-                (
-                    self.dir.join(IDENTITY_FILE),
-                    stored_identity.boot,
-                    header.boot,
-                )
+                (self.dir.join(IDENTITY_FILE), stored_identity.boot, header.boot)
             } else {
                 (file.to_owned(), header.boot, stored_identity.boot)
             };
@@ -589,20 +523,16 @@ fn flaw_to_error(file: &Path, offset: u64, flaw: Flaw) -> OpenError {
         Flaw::Corrupt(description) | Flaw::InvalidContent(description) => {
             Damage::new(file.to_owned(), offset, description).into()
         }
-        Flaw::Version(version) => OpenError::Version {
-            file: file.to_owned(),
-            found: version,
-            known: VERSION,
-        },
+        Flaw::Version(version) => {
+            OpenError::Version { file: file.to_owned(), found: version, known: VERSION }
+        }
     }
 }
 
 /// The file names in `dir`.
 pub(super) fn list_files(files: Files<'_>, dir: &Path) -> Result<Vec<String>, OpenError> {
     files.list(dir).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => OpenError::NotFormatted {
-            dir: dir.to_owned(),
-        },
+        io::ErrorKind::NotFound => OpenError::NotFormatted { dir: dir.to_owned() },
         _ => io_error("list", dir)(error),
     })
 }

@@ -82,30 +82,19 @@ fn decode_next_group(bytes: &[u8], scan: &Scan, seed: u32) -> Result<(WriteGroup
         return Err(Flaw::InvalidContent("a write group is out of sequence"));
     }
     if header.previous_crc != scan.chain_crc {
-        return Err(Flaw::InvalidContent(
-            "a write group has a different predecessor",
-        ));
+        return Err(Flaw::InvalidContent("a write group has a different predecessor"));
     }
     let mut frames = Vec::new();
     header.decode_frames(bytes, scan.end, &mut frames)?;
-    let write_group = WriteGroup {
-        offset: scan.end,
-        length: header.length,
-        sequence: header.sequence,
-        frames,
-    };
+    let write_group =
+        WriteGroup { offset: scan.end, length: header.length, sequence: header.sequence, frames };
     Ok((write_group, header.chain_crc))
 }
 
 /// Searches for later write groups after an invalid one. Tries every sector, because a length in
 /// corrupt data cannot be trusted.
 fn search_after_flaw(bytes: &[u8], scan: &Scan, seed: u32, flaw: Flaw, used_len: u64) -> ScanStop {
-    let mut stop = ScanStop {
-        offset: scan.end,
-        flaw,
-        is_sealed: false,
-        proven_lsns: Vec::new(),
-    };
+    let mut stop = ScanStop { offset: scan.end, flaw, is_sealed: false, proven_lsns: Vec::new() };
     // The invalid group's own header may still be intact and tell which records it held.
     if let Ok(header) = GroupHeader::decode(bytes, scan.end, seed) {
         add_proven_lsns(bytes, scan.end, &header, &mut stop.proven_lsns);
@@ -138,12 +127,7 @@ fn add_proven_lsns(
     // The frames before an invalid one are still valid evidence.
     let _ = header.decode_frames(bytes, offset, &mut frames);
     for frame in frames {
-        if let Frame::Records {
-            group,
-            first: first_lsn,
-            ends: end_offsets,
-            ..
-        } = frame
+        if let Frame::Records { group, first: first_lsn, ends: end_offsets, .. } = frame
             && !end_offsets.is_empty()
         {
             proven_lsns.push((group, Lsn(first_lsn.0 + end_offsets.len() as u64 - 1)));
@@ -209,11 +193,7 @@ mod tests {
             for value in [0, 1 << 31, u32::MAX] {
                 let scan = scan_forged(overwrite_u32(offset, value));
                 let is_harmless = offset == 32 && value == 0;
-                assert_eq!(
-                    scan.stop.is_some(),
-                    !is_harmless,
-                    "byte {offset} set to {value}"
-                );
+                assert_eq!(scan.stop.is_some(), !is_harmless, "byte {offset} set to {value}");
             }
         }
     }
@@ -222,10 +202,7 @@ mod tests {
     fn number_at_the_integer_limit_is_rejected() {
         let scan = scan_forged(|bytes| bytes[40 + 16..40 + 24].fill(0xff));
         let stop = scan.stop.expect("taken");
-        assert_eq!(
-            stop.flaw,
-            Flaw::InvalidContent("a record's number is out of range")
-        );
+        assert_eq!(stop.flaw, Flaw::InvalidContent("a record's number is out of range"));
     }
 
     proptest! {

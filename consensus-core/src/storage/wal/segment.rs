@@ -47,11 +47,7 @@ pub(super) fn classify_error(
     file: &Path,
 ) -> impl FnOnce(io::Error) -> WriteFailure {
     move |error| {
-        if is_disk_full(&error) {
-            WriteFailure::Full
-        } else {
-            fatal_error(operation, file)(error)
-        }
+        if is_disk_full(&error) { WriteFailure::Full } else { fatal_error(operation, file)(error) }
     }
 }
 
@@ -97,9 +93,7 @@ impl Segment {
         let blocks_end = end.next_multiple_of(BLOCK).max(zeros_end / BLOCK * BLOCK);
         // A direct write covers whole blocks, and the segment's last block may be partial.
         if blocks_end <= self.length
-            && self
-                .direct_appender
-                .append(write_group.pieces(), self.end, blocks_end)?
+            && self.direct_appender.append(write_group.pieces(), self.end, blocks_end)?
         {
             return Ok(());
         }
@@ -139,10 +133,8 @@ impl LogDir {
 
     /// How many segments the log could have on this file system, given that it has `segment_count` now.
     pub(super) fn segment_capacity(&self, segment_count: usize) -> usize {
-        let free_segment_count = self
-            .files()
-            .free_bytes(&self.dir)
-            .map(|free_bytes| free_bytes / self.segment_bytes);
+        let free_segment_count =
+            self.files().free_bytes(&self.dir).map(|free_bytes| free_bytes / self.segment_bytes);
         let free_segment_count = free_segment_count.map_or(usize::MAX, |free_segment_count| {
             usize::try_from(free_segment_count).unwrap_or(usize::MAX)
         });
@@ -222,13 +214,9 @@ impl LogDir {
         bytes: &[u8],
         length: u64,
     ) -> Result<Box<dyn LogFile>, WriteFailure> {
-        let file = self
-            .files()
-            .create(path)
-            .map_err(classify_error("create", path))?;
+        let file = self.files().create(path).map_err(classify_error("create", path))?;
         if length > 0 {
-            file.allocate(length)
-                .map_err(classify_error("allocate", path))?;
+            file.allocate(length).map_err(classify_error("allocate", path))?;
         }
         write_all(&*file, bytes, 0).map_err(classify_error("write", path))?;
         file.sync().map_err(fatal_error("fdatasync", path))?;
@@ -243,12 +231,8 @@ impl LogDir {
             return Err(WriteFailure::Full);
         }
         let path = self.path(RESERVE_FILE);
-        let file = self
-            .files()
-            .open(&path)
-            .map_err(fatal_error("open", &path))?;
-        file.set_len(self.segment_bytes)
-            .map_err(fatal_error("truncate", &path))?;
+        let file = self.files().open(&path).map_err(fatal_error("open", &path))?;
+        file.set_len(self.segment_bytes).map_err(fatal_error("truncate", &path))?;
         write_all(&*file, header_bytes, 0).map_err(classify_error("write", &path))?;
         file.sync().map_err(fatal_error("fdatasync", &path))?;
         self.has_reserve = false;
@@ -327,10 +311,7 @@ impl LogDir {
         pending_segments.extend(segment_numbers);
         pending_segments.retain(|number| {
             let path = self.path(&segment_name(*number));
-            let result = self
-                .files()
-                .unlink(&path)
-                .map(|file| self.unlinked_segment = file);
+            let result = self.files().unlink(&path).map(|file| self.unlinked_segment = file);
             let Err(error) = result.or_else(ignore_not_found) else {
                 return false;
             };
@@ -346,10 +327,7 @@ impl LogDir {
 
     /// Frees up to `bytes` of the segment that was deleted last. Returns whether none of it is left.
     pub(super) fn shrink_unlinked(&mut self, bytes: u64) -> bool {
-        self.unlinked_segment = self
-            .unlinked_segment
-            .take()
-            .and_then(|file| file.shrink(bytes));
+        self.unlinked_segment = self.unlinked_segment.take().and_then(|file| file.shrink(bytes));
         self.unlinked_segment.is_none()
     }
 
@@ -360,16 +338,12 @@ impl LogDir {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), WriteFailure> {
-        self.files()
-            .rename(from, to)
-            .map_err(classify_error("rename", from))
+        self.files().rename(from, to).map_err(classify_error("rename", from))
     }
 
     /// Syncs the directory.
     pub(super) fn sync_dir(&self) -> Result<(), WriteFailure> {
-        self.files()
-            .sync_dir(&self.dir)
-            .map_err(fatal_error("fsync", &self.dir))
+        self.files().sync_dir(&self.dir).map_err(fatal_error("fsync", &self.dir))
     }
 }
 

@@ -123,10 +123,8 @@ impl Writer {
             // Mark the log even if no record is pending: a database may have prepared a transaction
             // before the first record arrives. On a full disk, the next iteration retries.
             tolerate_full_disk(self.update_identity_version())?;
-            let seal_at = self
-                .state
-                .unsealed_since
-                .map(|written_at| written_at + self.options.seal_after);
+            let seal_at =
+                self.state.unsealed_since.map(|written_at| written_at + self.options.seal_after);
             // Segments are left to delete after a crash, or after a release of several at a time.
             let deletable_segment = self.ledger.deletable_segment();
             let delete_pause = match self.state.lacks_space {
@@ -145,15 +143,9 @@ impl Writer {
             let lazy_timeout = self.options.lazy_within;
             let wake_reason = self
                 .inbox
-                .wait(
-                    &mut self.state.incoming_commands,
-                    lazy_timeout,
-                    next_deadline,
-                )
+                .wait(&mut self.state.incoming_commands, lazy_timeout, next_deadline)
                 .await;
-            self.state
-                .queue
-                .extend(self.state.incoming_commands.drain(..));
+            self.state.queue.extend(self.state.incoming_commands.drain(..));
             match wake_reason {
                 WakeReason::Work => self.write_pending().await?,
                 WakeReason::Timer => self.on_timer(seal_at)?,
@@ -174,9 +166,7 @@ impl Writer {
             // Under constant load this loop never returns to the timers, so retry here.
             self.retry_reserve_if_due()?;
             self.inbox.drain_into(&mut self.state.incoming_commands);
-            self.state
-                .queue
-                .extend(self.state.incoming_commands.drain(..));
+            self.state.queue.extend(self.state.incoming_commands.drain(..));
         }
         Ok(())
     }
@@ -195,14 +185,8 @@ impl Writer {
         {
             thread::yield_now();
             self.inbox.drain_into(&mut self.state.incoming_commands);
-            idle_yields = if self.state.incoming_commands.is_empty() {
-                idle_yields + 1
-            } else {
-                0
-            };
-            self.state
-                .queue
-                .extend(self.state.incoming_commands.drain(..));
+            idle_yields = if self.state.incoming_commands.is_empty() { idle_yields + 1 } else { 0 };
+            self.state.queue.extend(self.state.incoming_commands.drain(..));
         }
     }
 
@@ -298,11 +282,7 @@ impl Writer {
 
     fn check_directory_if_due(&mut self) -> Result<(), DiskFailure> {
         let now = self.inbox.now();
-        if self
-            .state
-            .check_directory_at
-            .is_some_and(|deadline| now < deadline)
-        {
+        if self.state.check_directory_at.is_some_and(|deadline| now < deadline) {
             return Ok(());
         }
         self.state.check_directory_at = Some(now + DIRECTORY_CHECK_INTERVAL);
@@ -312,9 +292,9 @@ impl Writer {
     /// Fails if the current segment is no longer in the data directory.
     fn check_directory(&self) -> Result<(), DiskFailure> {
         match self.segment.file.is_at(&self.segment.path) {
-            Ok(false) => Err(DiskFailure::Displaced {
-                dir: self.log_dir.dir.display().to_string(),
-            }),
+            Ok(false) => {
+                Err(DiskFailure::Displaced { dir: self.log_dir.dir.display().to_string() })
+            }
             // An error such as a missing permission does not show that the file is gone. The next
             // check tries again, and a broken disk fails the next write.
             Ok(true) | Err(_) => Ok(()),
@@ -336,10 +316,7 @@ impl Writer {
         if version == self.log_dir.identity.version {
             return Ok(());
         }
-        let identity = StoredIdentity {
-            version,
-            ..self.log_dir.identity
-        };
+        let identity = StoredIdentity { version, ..self.log_dir.identity };
         self.log_dir.write_identity(identity)
     }
 
@@ -388,35 +365,20 @@ impl Writer {
             let failure = classify_error("write", path)(error);
             if matches!(failure, WriteFailure::Full) {
                 // Roll back the partial write group. The next write extends the file again.
-                segment
-                    .file
-                    .set_len(segment.end)
-                    .map_err(fatal_error("truncate", path))?;
+                segment.file.set_len(segment.end).map_err(fatal_error("truncate", path))?;
                 segment.zeroed_end = segment.end;
             }
             return Err(failure);
         }
-        Ok(UnsyncedGroup {
-            end,
-            chain_crc: encoded_group.chain_crc,
-        })
+        Ok(UnsyncedGroup { end, chain_crc: encoded_group.chain_crc })
     }
 
     fn sync(&mut self, unsynced_group: UnsyncedGroup) -> Result<(), DiskFailure> {
         let segment = &mut self.segment;
-        tolerate_full_disk(
-            segment
-                .file
-                .sync()
-                .map_err(fatal_error("fdatasync", &segment.path)),
-        )?;
+        tolerate_full_disk(segment.file.sync().map_err(fatal_error("fdatasync", &segment.path)))?;
         self.inbox.count_sync();
-        assert!(
-            unsynced_group.end > segment.end,
-            "a write group extends its segment"
-        );
-        self.ledger
-            .record_write(segment.seed, segment.end..unsynced_group.end);
+        assert!(unsynced_group.end > segment.end, "a write group extends its segment");
+        self.ledger.record_write(segment.seed, segment.end..unsynced_group.end);
         segment.end = unsynced_group.end;
         self.sequence += 1;
         self.chain_crc = unsynced_group.chain_crc;
@@ -472,10 +434,8 @@ impl Writer {
                 break;
             }
         }
-        let is_retry_due = self
-            .state
-            .delete_retry_at
-            .is_some_and(|deadline| deadline <= self.inbox.now());
+        let is_retry_due =
+            self.state.delete_retry_at.is_some_and(|deadline| deadline <= self.inbox.now());
         if segment_numbers.is_empty() && !is_retry_due {
             return Ok(());
         }
@@ -512,10 +472,7 @@ impl Writer {
         let segment_limit = self.options.reclaim_segments;
         self.state.lacks_space = segment_capacity < 4 * self.ledger.segment_count();
         let usage = self.ledger.usage(self.log_dir.segment_bytes);
-        self.inbox.set_usage(
-            usage,
-            self.ledger.start_reclaim(segment_limit, segment_capacity),
-        );
+        self.inbox.set_usage(usage, self.ledger.start_reclaim(segment_limit, segment_capacity));
     }
 
     /// Switches to a new segment. May be retried after [`WriteFailure::Full`].
@@ -659,10 +616,7 @@ fn extend_ranges(lsn_ranges: &mut Vec<(GroupId, Lsn, Lsn)>, append: &Append) {
     if append.count() == 0 {
         return;
     }
-    match lsn_ranges
-        .iter_mut()
-        .find(|(group, ..)| *group == append.group)
-    {
+    match lsn_ranges.iter_mut().find(|(group, ..)| *group == append.group) {
         Some((_, _, last_lsn)) => *last_lsn = append.last(),
         None => lsn_ranges.push((append.group, append.first, append.last())),
     }

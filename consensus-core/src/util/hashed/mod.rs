@@ -46,9 +46,7 @@ impl<K, V> HashedMap<K, V> {
     /// An empty map. Does not allocate.
     #[must_use]
     pub const fn new() -> Self {
-        Self {
-            table: Table::new(),
-        }
+        Self { table: Table::new() }
     }
 
     /// The number of entries.
@@ -115,10 +113,7 @@ impl<K: Hash + Ord + Clone, V> HashedMap<K, V> {
     /// to `key`.
     #[inline]
     pub fn get_or_insert_with(&mut self, key: &K, create_entry: impl FnOnce() -> (K, V)) -> &mut V {
-        &mut self
-            .table
-            .find_or_insert_with(digest(key), key, create_entry)
-            .1
+        &mut self.table.find_or_insert_with(digest(key), key, create_entry).1
     }
 
     /// The value of `key`. If there is none, inserts the default.

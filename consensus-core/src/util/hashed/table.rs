@@ -53,11 +53,7 @@ const fn segment_index(hash: u64, segment_count: usize) -> usize {
     let mixed_hash = (hash.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize;
     let rounded_count = segment_count.next_power_of_two();
     let index = mixed_hash & (rounded_count - 1);
-    if index < segment_count {
-        index
-    } else {
-        index - rounded_count / 2
-    }
+    if index < segment_count { index } else { index - rounded_count / 2 }
 }
 
 impl<K, T> Default for Table<K, T> {
@@ -68,10 +64,7 @@ impl<K, T> Default for Table<K, T> {
 
 impl<K, T> Table<K, T> {
     pub(crate) const fn new() -> Self {
-        Self {
-            first_segment: HashTable::new(),
-            extension: None,
-        }
+        Self { first_segment: HashTable::new(), extension: None }
     }
 
     #[inline]
@@ -244,8 +237,7 @@ impl<K: Ord + Borrow<T::Key>, T: Keyed<Key: ToOwned<Owned = K>>> Table<K, T> {
             };
         for entry in mem::take(segment_to_split) {
             let hash = entry.key_hash();
-            self.segment_mut(hash)
-                .insert_unique(hash, entry, T::key_hash);
+            self.segment_mut(hash).insert_unique(hash, entry, T::key_hash);
         }
     }
 }

@@ -49,10 +49,7 @@ fn compare_with_a_b_tree<const HASH_COUNT: u64>() {
         match step % 5 {
             0 => assert_eq!(map.remove(&key), expected_map.remove(&key)),
             1 => assert_eq!(map.get_mut(&key), expected_map.get_mut(&key)),
-            2 => assert_eq!(
-                map.get_or_default(key),
-                expected_map.entry(key).or_default()
-            ),
+            2 => assert_eq!(map.get_or_default(key), expected_map.entry(key).or_default()),
             _ => assert_eq!(map.insert(key, step), expected_map.insert(key, step)),
         }
         assert_eq!(map.get(&key), expected_map.get(&key));
@@ -64,21 +61,12 @@ fn compare_with_a_b_tree<const HASH_COUNT: u64>() {
     assert_eq!(format!("{map:?}"), format!("{expected_map:?}"));
     assert!(map.iter_mut().eq(expected_map.iter_mut()));
     assert_eq!(map.count_where(|_, _| true), expected_map.len());
-    assert_eq!(
-        map.min_of(|key, _| Some(*key)).as_ref(),
-        expected_map.keys().min()
-    );
-    assert_eq!(
-        map.max_of(|key, _| Some(*key)).as_ref(),
-        expected_map.keys().max()
-    );
+    assert_eq!(map.min_of(|key, _| Some(*key)).as_ref(), expected_map.keys().min());
+    assert_eq!(map.max_of(|key, _| Some(*key)).as_ref(), expected_map.keys().max());
 
     let mut reversed_map: HashedMap<_, _> = expected_map.clone().into_iter().rev().collect();
     assert!(reversed_map == map && digest(&reversed_map) == digest(&map));
-    reversed_map
-        .iter_mut()
-        .take(1)
-        .for_each(|(_, value)| *value += 1);
+    reversed_map.iter_mut().take(1).for_each(|(_, value)| *value += 1);
     assert!(reversed_map != map && digest(&reversed_map) != digest(&map));
     assert!(map.into_iter().eq(expected_map));
 }
@@ -94,19 +82,11 @@ fn behaves_like_a_b_tree_whatever_the_hashes_and_the_order_of_insertion() {
 fn grows_to_a_million_keys_in_small_steps() {
     let mut map = HashedMap::<Key<{ u64::MAX }>, ()>::new();
     for key in (0..1_000_000).map(Key) {
-        assert!(
-            count_key_operations(|| map.insert(key, ())) < 12_000,
-            "{key:?}"
-        );
+        assert!(count_key_operations(|| map.insert(key, ())) < 12_000, "{key:?}");
     }
     let sample_keys = (0..1_000_000).step_by(100).map(Key);
-    let operation_count: usize = sample_keys
-        .map(|key| count_key_operations(|| map[&key]))
-        .sum();
-    assert!(
-        operation_count < 25_000,
-        "a hash and about one comparison each: {operation_count}"
-    );
+    let operation_count: usize = sample_keys.map(|key| count_key_operations(|| map[&key])).sum();
+    assert!(operation_count < 25_000, "a hash and about one comparison each: {operation_count}");
 }
 
 #[test]

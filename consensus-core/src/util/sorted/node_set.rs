@@ -33,10 +33,7 @@ impl NodeSet {
     /// Whether the set contains `node`.
     #[inline]
     pub fn contains(&self, node: &NodeId) -> bool {
-        bit(*node).map_or_else(
-            || self.high_ids.contains(node),
-            |bit| self.low_bits & bit != 0,
-        )
+        bit(*node).map_or_else(|| self.high_ids.contains(node), |bit| self.low_bits & bit != 0)
     }
 
     /// Adds a node and returns whether it was new.

@@ -61,11 +61,7 @@ pub struct SequenceMap<K, V> {
 impl<K, V> SequenceMap<K, V> {
     /// An empty map.
     pub const fn new() -> Self {
-        Self {
-            pages: BTreeMap::new(),
-            len: 0,
-            spare_buffer: VecDeque::new(),
-        }
+        Self { pages: BTreeMap::new(), len: 0, spare_buffer: VecDeque::new() }
     }
 
     /// The number of entries.
@@ -206,10 +202,7 @@ impl<K: Sequential, V> SequenceMap<K, V> {
             Bound::Included(key) | Bound::Excluded(key) => locate(key).0,
             Bound::Unbounded => 0,
         };
-        let entries = self
-            .pages
-            .range(first_page_number..)
-            .flat_map(|(_, page)| &page.entries);
+        let entries = self.pages.range(first_page_number..).flat_map(|(_, page)| &page.entries);
         entries
             .skip_while(move |(key, _)| !(start, Bound::Unbounded).contains(key))
             .take_while(move |(key, _)| (Bound::Unbounded, end).contains(key))

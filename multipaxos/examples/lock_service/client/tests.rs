@@ -10,10 +10,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 async fn with_client(test: impl AsyncFnOnce(Client)) {
     let dir = TestDir::new(1);
     let settings = dir.settings::<MultiPaxos>(NodeId(1)).unwrap();
-    let limits = Limits {
-        sessions_max: 2,
-        ..dir.log_limits()
-    };
+    let limits = Limits { sessions_max: 2, ..dir.log_limits() };
     let node = dir.start_with(settings, limits, Service::default()).await;
     let node = node.unwrap();
     test(dir.client().unwrap()).await;
@@ -30,10 +27,7 @@ async fn queries_evict_no_session() {
             assert_eq!(outcome, Outcome::Free {});
         }
         let open_outcome = caller.execute(&Operation::Open { lease: 1 }).await.unwrap();
-        assert!(
-            matches!(open_outcome, Outcome::Session { .. }),
-            "{open_outcome:?}"
-        );
+        assert!(matches!(open_outcome, Outcome::Session { .. }), "{open_outcome:?}");
     })
     .await;
 }

@@ -10,20 +10,13 @@ fn execute(service: &mut Service, index: u64, operation: &Operation) -> Outcome 
 /// Opens a session with a lease of `lease_ms` milliseconds and queues it for the lock.
 fn enqueue(service: &mut Service, index: u64, lease_ms: u64) -> Outcome {
     execute(service, index, &Operation::Open { lease: lease_ms });
-    let acquire = Operation::Acquire {
-        session: index,
-        name: "door".into(),
-        waits: true,
-    };
+    let acquire = Operation::Acquire { session: index, name: "door".into(), waits: true };
     execute(service, index + 1, &acquire)
 }
 
 fn tick(service: &mut Service, index: u64, leader_time_ms: u64) {
     let epoch = Epoch::of_term(1);
-    let tick = Tick {
-        epoch,
-        led: leader_time_ms,
-    };
+    let tick = Tick { epoch, led: leader_time_ms };
     execute(service, index, &Operation::Tick { tick });
 }
 
@@ -35,12 +28,7 @@ fn service_with_waiters() -> Service {
     assert_eq!(holder_outcome, Outcome::Held { token: 11 });
     for (queue_position, index) in [(0, 20), (1, 30), (2, 40)] {
         let waiter_outcome = enqueue(&mut service, index, if index == 40 { 900 } else { 100 });
-        assert_eq!(
-            waiter_outcome,
-            Outcome::Waiting {
-                before: queue_position
-            }
-        );
+        assert_eq!(waiter_outcome, Outcome::Waiting { before: queue_position });
     }
     service
 }
@@ -56,11 +44,7 @@ fn waiter_that_expires_with_the_holder_is_not_granted_the_lock() {
     assert_eq!((lock.holder, lock.token), (40, 51));
     assert!(lock.waiting.is_empty());
     let events: Vec<_> = service.events.iter().map(|e| (e.token, e.change)).collect();
-    let expected = [
-        (11, Change::Granted),
-        (11, Change::Lost),
-        (51, Change::Granted),
-    ];
+    let expected = [(11, Change::Granted), (11, Change::Lost), (51, Change::Granted)];
     assert_eq!(events, expected);
 }
 
@@ -76,10 +60,7 @@ fn renewal_restarts_the_lease() {
     tick(&mut service, 55, 301);
     assert_eq!(service.locks["door".as_bytes()].holder, 40);
     let keep_alive = Operation::Keep { session: 10 };
-    assert_eq!(
-        execute(&mut service, 56, &keep_alive),
-        Outcome::NoSession {}
-    );
+    assert_eq!(execute(&mut service, 56, &keep_alive), Outcome::NoSession {});
 }
 
 /// Every replica must reach the same state, even from a log written by an earlier version.
@@ -94,10 +75,7 @@ fn session_in_an_old_log_keeps_its_expiry() {
     tick(&mut service, 13, 298);
     assert!(service.sessions.contains_key(&10));
     tick(&mut service, 14, 299);
-    assert_eq!(
-        execute(&mut service, 15, &keep_alive),
-        Outcome::NoSession {}
-    );
+    assert_eq!(execute(&mut service, 15, &keep_alive), Outcome::NoSession {});
 }
 
 /// The client starts the lease when it sends the request, which may be just before a tick.
@@ -128,9 +106,7 @@ fn lock_is_kept_if_its_lease_overflows_the_clock() {
     tick(&mut service, 2, 5);
     enqueue(&mut service, 10, u64::MAX);
     let mut restored_service = Service::default();
-    restored_service
-        .restore(service.snapshot())
-        .expect("just written");
+    restored_service.restore(service.snapshot()).expect("just written");
     for mut replica in [service, restored_service] {
         tick(&mut replica, 20, u64::MAX);
         assert_eq!(replica.locks["door".as_bytes()].holder, 10);
@@ -139,12 +115,7 @@ fn lock_is_kept_if_its_lease_overflows_the_clock() {
 
 /// Generates boundary values and arbitrary numbers.
 fn edge_case_number() -> impl Strategy<Value = u64> {
-    prop_oneof![
-        0..6_u64,
-        (u64::MAX - 3)..=u64::MAX,
-        Just(u64::MAX / 2 + 1),
-        any::<u64>()
-    ]
+    prop_oneof![0..6_u64, (u64::MAX - 3)..=u64::MAX, Just(u64::MAX / 2 + 1), any::<u64>()]
 }
 
 fn operation() -> impl Strategy<Value = Operation> {
@@ -154,11 +125,7 @@ fn operation() -> impl Strategy<Value = Operation> {
         edge_case_number().prop_map(|session| Operation::Keep { session }),
         edge_case_number().prop_map(|session| Operation::Close { session }),
         (edge_case_number(), name(), any::<bool>()).prop_map(|(session, name, should_wait)| {
-            Operation::Acquire {
-                session,
-                name,
-                waits: should_wait,
-            }
+            Operation::Acquire { session, name, waits: should_wait }
         }),
         (edge_case_number(), name())
             .prop_map(|(session, name)| Operation::Release { session, name }),
@@ -171,12 +138,7 @@ fn operation() -> impl Strategy<Value = Operation> {
         edge_case_number().prop_map(|index_offset| Operation::Raise { by: index_offset }),
         (edge_case_number(), edge_case_number()).prop_map(|(term, leader_time)| {
             let epoch = Epoch::of_term(term);
-            Operation::Tick {
-                tick: Tick {
-                    epoch,
-                    led: leader_time,
-                },
-            }
+            Operation::Tick { tick: Tick { epoch, led: leader_time } }
         }),
     ]
 }
@@ -203,9 +165,7 @@ proptest! {
 fn raise_after_a_restore_yields_tokens_above_all_earlier_ones() {
     let service = service_with_waiters();
     let mut restored_service = Service::default();
-    restored_service
-        .restore(service.snapshot())
-        .expect("just written");
+    restored_service.restore(service.snapshot()).expect("just written");
     assert_eq!(
         execute(&mut restored_service, 42, &Operation::Raise { by: 1_000 }),
         Outcome::Done {}
@@ -214,19 +174,13 @@ fn raise_after_a_restore_yields_tokens_above_all_earlier_ones() {
     let outcome = execute(&mut restored_service, 42, &Operation::Raise { by: 999 });
     assert_eq!(outcome, Outcome::NotRaised { above: 1_000 });
     let mut second_copy = Service::default();
-    second_copy
-        .restore(restored_service.snapshot())
-        .expect("just written");
+    second_copy.restore(restored_service.snapshot()).expect("just written");
     for mut replica in [restored_service, second_copy] {
         let Outcome::Session { session } = execute(&mut replica, 43, &Operation::Open { lease: 9 })
         else {
             panic!("expected an opened session");
         };
-        let acquire = Operation::Acquire {
-            session,
-            name: "gate".into(),
-            waits: false,
-        };
+        let acquire = Operation::Acquire { session, name: "gate".into(), waits: false };
         let token = 1_044;
         assert_eq!(execute(&mut replica, 44, &acquire), Outcome::Held { token });
     }
@@ -239,9 +193,7 @@ fn everything_survives_a_snapshot() {
     tick(&mut service, 50, 200);
     enqueue(&mut service, 60, 100);
     let mut restored_service = Service::default();
-    restored_service
-        .restore(service.snapshot())
-        .expect("just written");
+    restored_service.restore(service.snapshot()).expect("just written");
     assert_eq!(restored_service, service);
 }
 
@@ -254,33 +206,18 @@ fn locks_with_long_names_do_not_fill_the_memory() {
     };
     for index in (2..202).step_by(2) {
         let name = Bytes::from(vec![b'a'; 1 << 20]);
-        let acquire = Operation::Acquire {
-            session,
-            name: name.clone(),
-            waits: false,
-        };
-        assert_eq!(
-            execute(&mut service, index, &acquire),
-            Outcome::Held { token: index }
-        );
-        let release_outcome = execute(
-            &mut service,
-            index + 1,
-            &Operation::Release { session, name },
-        );
+        let acquire = Operation::Acquire { session, name: name.clone(), waits: false };
+        assert_eq!(execute(&mut service, index, &acquire), Outcome::Held { token: index });
+        let release_outcome =
+            execute(&mut service, index + 1, &Operation::Release { session, name });
         assert_eq!(release_outcome, Outcome::Done {});
     }
     let snapshot_bytes: usize = service.snapshot().map(|piece| piece.len()).sum();
     assert!(snapshot_bytes < 8 << 20, "{snapshot_bytes}");
     let mut restored_service = Service::default();
-    restored_service
-        .restore(service.snapshot())
-        .expect("just written");
+    restored_service.restore(service.snapshot()).expect("just written");
     assert_eq!(restored_service, service);
-    let events_query = |after| Operation::Events {
-        prefix: Bytes::new(),
-        after,
-    };
+    let events_query = |after| Operation::Events { prefix: Bytes::new(), after };
     let old_events_outcome = execute(&mut restored_service, 202, &events_query(100));
     assert_eq!(old_events_outcome, Outcome::Forgotten { until: 201 });
     let new_events_outcome = execute(&mut restored_service, 203, &events_query(199));

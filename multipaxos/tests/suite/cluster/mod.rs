@@ -17,19 +17,12 @@ use std::{
 /// A group of these voters.
 pub(crate) fn members(voters: &[u16]) -> Membership {
     let voters = voters.iter().map(|node| member(*node));
-    Membership {
-        voters: voters.collect(),
-        ..Membership::default()
-    }
+    Membership { voters: voters.collect(), ..Membership::default() }
 }
 
 /// A member, with its address as context.
 pub(crate) fn member(node: u16) -> Member {
-    Member {
-        node: NodeId(node),
-        disk: DiskId::default(),
-        context: format!("host-{node}").into(),
-    }
+    Member { node: NodeId(node), disk: DiskId::default(), context: format!("host-{node}").into() }
 }
 
 /// A chosen entry as reported: its slot and its command, or nothing for a no-op.
@@ -95,8 +88,7 @@ impl Cluster {
         let config = MultiPaxos::config(options, &self.initial_members, NodeId(node));
         let recovered_node =
             Node::recover(config.expect("valid options"), (1..).map(Lsn).zip(records));
-        self.inner
-            .start(node, recovered_node.expect("a legal disk"));
+        self.inner.start(node, recovered_node.expect("a legal disk"));
     }
 
     /// Stops a node, and returns its records.
@@ -115,23 +107,13 @@ impl Cluster {
 
     /// Limits the payload bandwidth from `from` to `to`. Messages without payload are not delayed.
     pub(crate) fn slow_down(&mut self, from: u16, to: u16, nanos_per_byte: u64) {
-        self.limit_bandwidth(
-            (from, to),
-            Duration::from_nanos(nanos_per_byte),
-            payload_bytes,
-        );
+        self.limit_bandwidth((from, to), Duration::from_nanos(nanos_per_byte), payload_bytes);
     }
 
     /// A command without a token.
     pub(crate) fn propose(&mut self, node: u16, command: &str) {
         let commands = Commands::one(command.as_bytes());
-        self.ask(
-            node,
-            Request::Propose {
-                token: None,
-                commands,
-            },
-        );
+        self.ask(node, Request::Propose { token: None, commands });
     }
 
     pub(crate) fn status(&self, node: u16) -> Status {
@@ -141,9 +123,7 @@ impl Cluster {
     /// A leader's view of another node.
     pub(crate) fn peer_view(&self, leader: u16, node: u16) -> Option<PeerView> {
         let view = self.protocol(leader).view()?;
-        view.peers
-            .into_iter()
-            .find(|peer| peer.node == NodeId(node))
+        view.peers.into_iter().find(|peer| peer.node == NodeId(node))
     }
 
     /// A node's warning for its operator.
@@ -154,9 +134,7 @@ impl Cluster {
     /// The nodes that consider themselves leader.
     pub(crate) fn leaders(&self) -> Vec<u16> {
         let nodes = self.nodes().map(|(id, _)| id);
-        nodes
-            .filter(|id| self.status(*id).role == Role::Leader)
-            .collect()
+        nodes.filter(|id| self.status(*id).role == Role::Leader).collect()
     }
 
     /// The entries delivered to a node's application, in order.
@@ -178,10 +156,7 @@ impl Cluster {
 
     /// The events of all incarnations of a node.
     pub(crate) fn events(&self, node: u16) -> impl Iterator<Item = &Event> {
-        let own_events = self
-            .events
-            .iter()
-            .filter(move |(emitter, _)| *emitter == node);
+        let own_events = self.events.iter().filter(move |(emitter, _)| *emitter == node);
         own_events.map(|(_, event)| event)
     }
 }

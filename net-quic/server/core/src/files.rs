@@ -33,10 +33,7 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     // A link to a file elsewhere stays a link.
     let target = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let old_metadata = fs::metadata(&target);
-    if old_metadata
-        .as_ref()
-        .is_ok_and(|old_metadata| !old_metadata.is_file())
-    {
+    if old_metadata.as_ref().is_ok_and(|old_metadata| !old_metadata.is_file()) {
         // Such as `/dev/stdout`.
         return fs::write(&target, bytes);
     }
@@ -54,11 +51,7 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
             temp_file.set_permissions(old_metadata.permissions())?;
             // Nodes that run as another user must be able to read a `revoked.pem` that root writes.
             // Only root can change the owner, so ignore failures.
-            let _ = fchown(
-                &temp_file,
-                Some(old_metadata.uid()),
-                Some(old_metadata.gid()),
-            );
+            let _ = fchown(&temp_file, Some(old_metadata.uid()), Some(old_metadata.gid()));
         }
         install_file(temp_file, temp_path, &target, bytes)
     })();
@@ -70,10 +63,7 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
                     return error;
                 }
                 let temp_path = temp_path.display();
-                io::Error::new(
-                    error.kind(),
-                    format!("{error}; {temp_path} has the new text"),
-                )
+                io::Error::new(error.kind(), format!("{error}; {temp_path} has the new text"))
             })?;
             fs::remove_file(temp_path)
         }

@@ -86,28 +86,18 @@ pub fn placed_with<R: Registry>(
             self.0.visit::<A>(A::Options::default());
         }
     }
-    let LogChoices {
-        snapshot_bytes,
-        election_timeout,
-        shards,
-    } = choices;
+    let LogChoices { snapshot_bytes, election_timeout, shards } = choices;
     let dedicated_node = Some(NodeId(participant_count + 1));
     match (name, coordinator) {
         (<raft::Raft as Algorithm>::NAME, Coordinator::Together) => {
-            let options = raft::Options {
-                snapshot_bytes,
-                ..Default::default()
-            };
+            let options = raft::Options { snapshot_bytes, ..Default::default() };
             visitor.visit::<raft::Raft>(match election_timeout {
                 Some(min_timeout) => options.with_election_timeout(min_timeout),
                 None => options,
             })
         }
         (<multipaxos::MultiPaxos as Algorithm>::NAME, Coordinator::Together) => {
-            let options = multipaxos::Options {
-                snapshot_bytes,
-                ..Default::default()
-            };
+            let options = multipaxos::Options { snapshot_bytes, ..Default::default() };
             visitor.visit::<multipaxos::MultiPaxos>(match election_timeout {
                 Some(min_timeout) => options.with_election_timeout(min_timeout),
                 None => options,

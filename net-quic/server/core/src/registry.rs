@@ -65,8 +65,7 @@ impl<'a, V> FirstNamed<'a, V> {
 
     /// The visitor, if it is to visit the algorithm called `name`.
     pub fn select(&mut self, name: &str) -> Option<&mut V> {
-        self.name
-            .take_if(|requested_name| *requested_name == name)?;
+        self.name.take_if(|requested_name| *requested_name == name)?;
         Some(self.visitor)
     }
 

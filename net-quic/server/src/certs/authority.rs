@@ -155,9 +155,5 @@ pub(super) fn drop_old(directory: &Path) -> anyhow::Result<u8> {
 
 fn command_line(directory: &Path, flag: &str) -> String {
     let directory = directory.to_string_lossy();
-    format!(
-        "`{} certs {} {flag}`",
-        crate::program::name(),
-        quoted(&directory)
-    )
+    format!("`{} certs {} {flag}`", crate::program::name(), quoted(&directory))
 }

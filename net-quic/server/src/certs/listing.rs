@@ -32,10 +32,7 @@ impl Listing {
             if name.ends_with(".old.pem") || name == "revoked.pem" {
                 continue;
             }
-            match (
-                file.with_extension("key").exists(),
-                is_leaf_certificate(&file),
-            ) {
+            match (file.with_extension("key").exists(), is_leaf_certificate(&file)) {
                 // A saved CA certificate, or another program's file.
                 (_, Some(false)) | (false, None) => {}
                 (true, _) => with_keys.push(file),
@@ -50,10 +47,7 @@ impl Listing {
         }
         with_keys.sort();
         without_keys.sort();
-        Ok(Self {
-            with_keys,
-            without_keys,
-        })
+        Ok(Self { with_keys, without_keys })
     }
 }
 

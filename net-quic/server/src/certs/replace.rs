@@ -46,9 +46,7 @@ pub(super) fn run(directory: &Path, identity_name: &str, validity: Duration) -> 
     let authority = ClusterCa::load(directory).map_err(refused)?;
     // Do not read the key: after an interruption it may not match the new certificate.
     let mut old_certificates = certificates_in(&files.certificate).map_err(refused)?;
-    let old_name = old_certificates
-        .first()
-        .and_then(|der| Name::of(&der[..].into()).ok());
+    let old_name = old_certificates.first().and_then(|der| Name::of(&der[..].into()).ok());
     let role = old_name.map(|certificate_name| certificate_name.role);
     let role = role.filter(|role| *role != Role::Authority);
     let role = role.ok_or_else(not_found_error)?;
@@ -105,11 +103,7 @@ fn read_crl_text(crl_path: &Path) -> anyhow::Result<String> {
 fn decode_pem_text(bytes: &[u8]) -> anyhow::Result<String> {
     let begin_prefix = b"-----BEGIN ";
     match text::decode(bytes) {
-        Err(_)
-            if bytes
-                .windows(begin_prefix.len())
-                .any(|part| part == begin_prefix) =>
-        {
+        Err(_) if bytes.windows(begin_prefix.len()).any(|part| part == begin_prefix) => {
             Ok(String::from_utf8_lossy(bytes).into_owned())
         }
         decode_result => Ok(decode_result?),
@@ -164,9 +158,7 @@ fn revoke(
     let crl = authority.revoke_more(&ders.iter().collect::<Vec<_>>(), &crls)?;
     let mut other_ca_crls = decode_pem_blocks(managed_text, CRL_LABEL)?;
     other_ca_crls.retain(|crl| !authority.has_signed(&crl[..].into()));
-    let certificates = certificates
-        .iter()
-        .map(|der| encode_pem(CERTIFICATE_LABEL, der));
+    let certificates = certificates.iter().map(|der| encode_pem(CERTIFICATE_LABEL, der));
     let other_ca_crls = other_ca_crls.iter().map(|crl| encode_pem(CRL_LABEL, crl));
     let pem_blocks = std::iter::once(encode_pem(CRL_LABEL, &crl)).chain(certificates);
     Ok(pem_blocks.chain(other_ca_crls).collect::<String>() + trailing_text.trim_start())
@@ -219,12 +211,9 @@ mod tests {
             [1, 2, 3].map(|node| issue(node).expect("there is randomness"));
         let foreign_crl = authority.revoke(&[&node_3.chain()[0]]).expect("a list");
         let leaf_der_of = |identity: &Identity| vec![identity.chain()[0].to_vec()];
-        let first_crl_text = revoke(
-            &authority,
-            &encode_pem(CRL_LABEL, &foreign_crl),
-            &leaf_der_of(&node_1),
-        )
-        .expect("a text");
+        let first_crl_text =
+            revoke(&authority, &encode_pem(CRL_LABEL, &foreign_crl), &leaf_der_of(&node_1))
+                .expect("a text");
         let second_crl_text =
             revoke(&authority, &first_crl_text, &leaf_der_of(&node_2)).expect("a text");
         let dir = tempfile::tempdir().expect("a temporary directory");
@@ -236,10 +225,7 @@ mod tests {
         assert_eq!(loaded_identity.revoked()[1], foreign_crl);
         let certificates =
             decode_pem_blocks(&second_crl_text, CERTIFICATE_LABEL).expect("they are whole");
-        assert_eq!(
-            certificates,
-            [node_1.chain()[0].to_vec(), node_2.chain()[0].to_vec()]
-        );
+        assert_eq!(certificates, [node_1.chain()[0].to_vec(), node_2.chain()[0].to_vec()]);
 
         let wrong_block = encode_pem(CERTIFICATE_LABEL, authority.certificate());
         let text = revoke(&authority, &wrong_block, &leaf_der_of(&node_1)).expect("a text");
@@ -262,9 +248,7 @@ mod tests {
     /// A certificate's serial number, which follows its version field (v3).
     fn serial_number(certificate: &[u8]) -> &[u8] {
         let version_field = [0xa0, 3, 2, 1, 2, 2];
-        let offset = certificate
-            .windows(6)
-            .position(|bytes| bytes == version_field);
+        let offset = certificate.windows(6).position(|bytes| bytes == version_field);
         let serial = &certificate[offset.expect("it has a version") + 6..];
         &serial[1..][..usize::from(serial[0])]
     }
@@ -277,10 +261,8 @@ mod tests {
         crate::certs::write(&directory, ClusterId(7), 1, Duration::from_secs(3600)).expect("files");
         let read_certificates =
             |name: &str| certificates_in(&directory.join(name)).expect("it is good");
-        let (leaf, ca_certificate) = (
-            read_certificates("node-1.pem").remove(0),
-            read_certificates("ca.pem").remove(0),
-        );
+        let (leaf, ca_certificate) =
+            (read_certificates("node-1.pem").remove(0), read_certificates("ca.pem").remove(0));
         let chain =
             encode_pem(CERTIFICATE_LABEL, &leaf) + &encode_pem(CERTIFICATE_LABEL, &ca_certificate);
         // Some tools write this label, and comments in a legacy encoding.
@@ -290,9 +272,7 @@ mod tests {
         // DER, as `ClusterCa::revoke` returns it.
         let ca = ClusterCa::load(&directory).expect("it is good");
         let client_certificate = read_certificates("client.pem").remove(0);
-        let crl = ca
-            .revoke(&[&client_certificate[..].into()])
-            .expect("a list");
+        let crl = ca.revoke(&[&client_certificate[..].into()]).expect("a list");
         fs::write(directory.join("revoked.pem"), &crl).expect("it is ours");
 
         run(&directory, "node-1", Duration::from_secs(3600)).expect("it is revoked");
@@ -323,10 +303,7 @@ mod tests {
             .map(|crl_path| (crl_path, read_crl_text(crl_path).expect_err("no list")));
         assert_eq!(missing_text.expect("it is really absent"), "");
         for (crl_path, error) in errors {
-            assert!(
-                error.to_string().ends_with(&crl_path.display().to_string()),
-                "{error}"
-            );
+            assert!(error.to_string().ends_with(&crl_path.display().to_string()), "{error}");
         }
     }
 
@@ -340,14 +317,10 @@ mod tests {
             vec![identity.chain()[0].to_vec()]
         };
         let node_role = |id| Role::Node(NodeId(id));
-        let (leaked_chain, client_chain) = (
-            issue_chain(&old_ca, node_role(2)),
-            issue_chain(&old_ca, Role::Client),
-        );
+        let (leaked_chain, client_chain) =
+            (issue_chain(&old_ca, node_role(2)), issue_chain(&old_ca, Role::Client));
         let old_crl_text = revoke(&old_ca, "", &leaked_chain).expect("a text");
-        let old_crl = decode_pem_blocks(&old_crl_text, CRL_LABEL)
-            .expect("it is whole")
-            .remove(0);
+        let old_crl = decode_pem_blocks(&old_crl_text, CRL_LABEL).expect("it is whole").remove(0);
         let mut text = old_crl_text;
         for revoked_chain in [&client_chain, &issue_chain(&new_ca, node_role(1))] {
             text = revoke(&new_ca, &text, revoked_chain).expect("a text");

@@ -94,16 +94,11 @@ impl FromStr for NodeAt {
     fn from_str(text: &str) -> Result<Self, String> {
         if text.contains('=') {
             let MovedNode { node, to } = text.parse::<MovedNode>()?;
-            return Ok(Self {
-                node: Some(node),
-                host: to,
-            });
+            return Ok(Self { node: Some(node), host: to });
         }
         Ok(Self {
             node: None,
-            host: text
-                .parse()
-                .map_err(|error: AddressError| error.to_string())?,
+            host: text.parse().map_err(|error: AddressError| error.to_string())?,
         })
     }
 }
@@ -199,18 +194,13 @@ impl FromStr for MovedNode {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (node_text, address_text) = text
-            .split_once('=')
-            .ok_or("write the node ID before the address: 4=10.0.0.4:4700")?;
-        let node_id = node_text
-            .trim()
-            .parse()
-            .map_err(|_| format!("`{node_text}` is not a node ID"))?;
+        let (node_text, address_text) =
+            text.split_once('=').ok_or("write the node ID before the address: 4=10.0.0.4:4700")?;
+        let node_id =
+            node_text.trim().parse().map_err(|_| format!("`{node_text}` is not a node ID"))?;
         Ok(Self {
             node: NodeId(node_id),
-            to: address_text
-                .parse()
-                .map_err(|error: AddressError| error.to_string())?,
+            to: address_text.parse().map_err(|error: AddressError| error.to_string())?,
         })
     }
 }
@@ -341,9 +331,7 @@ impl RestoreFlags {
             operator: self.operator.clone(),
             service: ServiceNodes {
                 cluster: self.cluster.clone(),
-                at: initial_members
-                    .map(|host| NodeAt { node: None, host })
-                    .collect(),
+                at: initial_members.map(|host| NodeAt { node: None, host }).collect(),
             },
         }
     }
@@ -369,12 +357,7 @@ pub struct RecoverFlags {
 
     /// Node addresses, separated by commas, starting with node 1: IP addresses or host names, with
     /// ports
-    #[arg(
-        long,
-        value_name = "HOST:PORT",
-        value_delimiter = ',',
-        requires = "into"
-    )]
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', requires = "into")]
     pub at: Vec<HostAddress>,
 
     /// Accept that the entries shown as missing are lost
@@ -482,9 +465,6 @@ impl FromStr for Settlement {
             boot: Boot(boot.parse().map_err(|_| SYNTAX_HINT)?),
             sequence: sequence.parse().map_err(|_| SYNTAX_HINT)?,
         };
-        Ok(Self {
-            transaction,
-            outcome,
-        })
+        Ok(Self { transaction, outcome })
     }
 }

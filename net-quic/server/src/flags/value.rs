@@ -74,13 +74,7 @@ pub fn size<T>(
 where
     T: TryFrom<u64>,
 {
-    move |text| {
-        check_range(
-            quantity::size(text).map_err(error_message)?,
-            &range,
-            " bytes",
-        )
-    }
+    move |text| check_range(quantity::size(text).map_err(error_message)?, &range, " bytes")
 }
 
 fn check_range<T: TryFrom<u64>>(
@@ -90,11 +84,7 @@ fn check_range<T: TryFrom<u64>>(
 ) -> Result<T, String> {
     let converted_value = range.contains(&value).then(|| T::try_from(value).ok());
     converted_value.flatten().ok_or_else(|| {
-        format!(
-            "{value}{unit} is not between {} and {}",
-            range.start(),
-            range.end()
-        )
+        format!("{value}{unit} is not between {} and {}", range.start(), range.end())
     })
 }
 
@@ -102,9 +92,7 @@ fn check_range<T: TryFrom<u64>>(
 fn parse_seconds(text: &str) -> Result<f64, String> {
     let seconds = match f64::from_str(text) {
         Ok(seconds) => seconds,
-        Err(_) => quantity::duration(text)
-            .map_err(error_message)?
-            .as_secs_f64(),
+        Err(_) => quantity::duration(text).map_err(error_message)?.as_secs_f64(),
     };
     if !seconds.is_finite() || !(0.0..=86_400.0).contains(&seconds) {
         return Err("must be between 0 and 86400 seconds".to_owned());
@@ -145,11 +133,7 @@ pub fn milliseconds(text: &str) -> Result<u64, String> {
 /// A number of days, such as `90` or `90d`; from one day to ten years.
 pub fn days(text: &str) -> Result<u32, String> {
     let number_text = text.trim().trim_end_matches("days").trim_end_matches('d');
-    check_range(
-        quantity::count(number_text).map_err(error_message)?,
-        &(1..=3650),
-        " days",
-    )
+    check_range(quantity::count(number_text).map_err(error_message)?, &(1..=3650), " days")
 }
 
 /// A positive duration with its unit.
@@ -198,9 +182,7 @@ pub fn share(text: &str) -> Result<f64, String> {
     match parse_number_or_percent(text, 1.0)? {
         share if (0.0..=1.0).contains(&share) => Ok(share),
         _ if text.contains('%') => Err("must be between 0% and 100%".to_owned()),
-        _ => Err(format!(
-            "must be between 0 and 1; for a percentage write `{text}%`"
-        )),
+        _ => Err(format!("must be between 0 and 1; for a percentage write `{text}%`")),
     }
 }
 
@@ -228,10 +210,7 @@ mod tests {
     #[test]
     fn numbers_outside_their_range_are_rejected() {
         for (parse, invalid_texts) in [
-            (
-                seconds_or_none as fn(&str) -> Result<f64, String>,
-                ["-1", "1e9", "NaN", "x"],
-            ),
+            (seconds_or_none as fn(&str) -> Result<f64, String>, ["-1", "1e9", "NaN", "x"]),
             (some_seconds, ["0", "-0", "inf", ""]),
             (rate, ["0", "-3", "inf", "many"]),
             (share, ["-0.1", "1.1", "NaN", "half"]),
@@ -262,10 +241,7 @@ mod tests {
     fn plain_numbers_have_the_documented_unit_and_others_their_own() {
         assert_eq!(some_seconds("0.5"), some_seconds("500ms"));
         assert_eq!(seconds_or_none("0"), Ok(0.0));
-        assert_eq!(
-            (milliseconds("3000"), milliseconds("3s")),
-            (Ok(3000), Ok(3000))
-        );
+        assert_eq!((milliseconds("3000"), milliseconds("3s")), (Ok(3000), Ok(3000)));
         assert_eq!((rate("5000"), rate("5k/s")), (Ok(5000.0), Ok(5000.0)));
         assert_eq!((share("0.25"), share("25%")), (Ok(0.25), Ok(0.25)));
         assert_eq!((percent("5"), percent("5 %")), (Ok(5.0), Ok(5.0)));

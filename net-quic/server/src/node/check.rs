@@ -61,11 +61,7 @@ pub(super) fn run<R: Registry>(config_path: &Path) -> anyhow::Result<u8> {
     if !problems.is_empty() {
         return Ok(REFUSED);
     }
-    crate::output::showln!(
-        "{}: node {} would start",
-        config_path.display(),
-        config.node
-    );
+    crate::output::showln!("{}: node {} would start", config_path.display(), config.node);
     Ok(DONE)
 }
 
@@ -88,15 +84,10 @@ pub(super) fn check_before_start(config: &Config, identity: &Identity) -> Result
 /// itself.
 fn unavailable_addresses(config: &Config) -> Vec<String> {
     let listen_result = UdpSocket::bind(config.listen).map(drop);
-    let monitor_bind_result = config.monitor.map(|monitor_address| {
-        (
-            monitor_address,
-            TcpListener::bind(monitor_address).map(drop),
-        )
-    });
-    let bind_results = [(config.listen, listen_result)]
-        .into_iter()
-        .chain(monitor_bind_result);
+    let monitor_bind_result = config
+        .monitor
+        .map(|monitor_address| (monitor_address, TcpListener::bind(monitor_address).map(drop)));
+    let bind_results = [(config.listen, listen_result)].into_iter().chain(monitor_bind_result);
     let bind_failures =
         bind_results.filter_map(|(address, bind_result)| Some((address, bind_result.err()?)));
     let bind_failures = bind_failures.map(|(address, error)| {
@@ -156,11 +147,7 @@ fn check_preferred_leaders<R: Registry>(
     let members = match log {
         _ if !super::supports_multiple_groups::<R>(&config.algorithm) => Some(Vec::new()),
         Some(log) => {
-            let mut visitor = StoredMembersReader {
-                config,
-                log,
-                members: None,
-            };
+            let mut visitor = StoredMembersReader { config, log, members: None };
             super::visit::<R>(config, &mut visitor);
             // A node that has joined may not have received any membership yet.
             let is_complete = |members: &Vec<_>| members.contains(&NodeId(config.node));
@@ -212,9 +199,7 @@ fn check_protocol<R: Registry>(config: &Config, problems: &mut Vec<String>) {
     }
     if !R::names().contains(&algorithm) {
         let known_names = R::names().join(", ");
-        return problems.push(format!(
-            "algorithm `{algorithm}` is not one of {known_names}"
-        ));
+        return problems.push(format!("algorithm `{algorithm}` is not one of {known_names}"));
     }
     problems.extend(super::inapplicable_settings::<R>(config));
     let may_join = match config.joins {
@@ -231,11 +216,8 @@ fn check_protocol<R: Registry>(config: &Config, problems: &mut Vec<String>) {
     if let Err(error @ QuorumError::TooMany(_)) = &initial_members {
         problems.push(error.to_string());
     }
-    let mut visitor = ProtocolChecker {
-        config,
-        initial_members: initial_members.ok(),
-        problems: &mut *problems,
-    };
+    let mut visitor =
+        ProtocolChecker { config, initial_members: initial_members.ok(), problems: &mut *problems };
     if !super::visit::<R>(config, &mut visitor) {
         problems.push(super::unsupported_coordinator_message(config));
     }
@@ -283,11 +265,7 @@ fn stored_state_problem<R: Registry>(config: &Config, log: &Inspection) -> Optio
     if let Err(error) = check_group_count(config, stored_groups) {
         return Some(one_line(&error));
     }
-    let mut visitor = StoredStateChecker {
-        config,
-        log,
-        result: Ok(()),
-    };
+    let mut visitor = StoredStateChecker { config, log, result: Ok(()) };
     super::visit::<R>(config, &mut visitor);
     let start_error = visitor.result.err();
     // A running node may have replaced its snapshot since the log was read.
@@ -311,11 +289,7 @@ fn check_identity_and_data_dir(
         &identity_files.authority,
     );
     if !identity_problems.is_empty() {
-        problems.extend(
-            identity_problems
-                .into_iter()
-                .map(|error| one_line(&error.into())),
-        );
+        problems.extend(identity_problems.into_iter().map(|error| one_line(&error.into())));
         return None;
     }
     let identity = match identity_files.load() {
@@ -329,18 +303,10 @@ fn check_identity_and_data_dir(
     if !is_persistent(config) {
         return None;
     }
-    let log_identity = wal::Identity {
-        cluster: identity.name().cluster,
-        node: NodeId(config.node),
-    };
+    let log_identity =
+        wal::Identity { cluster: identity.name().cluster, node: NodeId(config.node) };
     let mut data_dir_problems = Vec::new();
-    let log = check_data_dir(
-        config_path,
-        config,
-        log_identity,
-        can_rejoin,
-        &mut data_dir_problems,
-    );
+    let log = check_data_dir(config_path, config, log_identity, can_rejoin, &mut data_dir_problems);
     let data_dir_problems = data_dir_problems.into_iter();
     problems.extend(data_dir_problems.map(|problem| filter_rejoin_advice(problem, can_rejoin)));
     log
@@ -355,10 +321,7 @@ fn write_access_problem(dir: &Path) -> Option<String> {
     if lock_path.exists()
         && let Err(error) = RealFileSystem.lock(&lock_path)
     {
-        return Some(format!(
-            "cannot lock {}: {error}; {advice}",
-            lock_path.display()
-        ));
+        return Some(format!("cannot lock {}: {error}; {advice}", lock_path.display()));
     }
     let mut directories = [dir.to_owned(), dir.join("snapshots"), dir.join("groups")].into_iter();
     directories.find_map(|directory| {
@@ -380,12 +343,7 @@ fn check_data_dir(
     let problem = match wal::whose(dir) {
         Err(OpenError::NotFormatted { .. }) if config.disk.is_some() => {
             let lost_disk_id = config.disk.map(|disk| disk.0).unwrap_or_default();
-            Some(lost_disk_message(
-                config_path,
-                config,
-                lost_disk_id,
-                can_rejoin,
-            ))
+            Some(lost_disk_message(config_path, config, lost_disk_id, can_rejoin))
         }
         Err(error) => Some(one_line(&error.into())),
         Ok((stored_identity, _)) if stored_identity != log_identity => {
@@ -410,6 +368,5 @@ fn check_data_dir(
         Some(error) => Err(error),
         None => Ok(log),
     });
-    log.map_err(|error| problems.push(one_line(&error.into())))
-        .ok()
+    log.map_err(|error| problems.push(one_line(&error.into()))).ok()
 }

@@ -55,9 +55,7 @@ pub(super) fn application_name<A: Runnable>(
     options: &A::Options,
 ) -> Option<&'static str> {
     let node = NodeId(config.node);
-    let members = Members::new(config.founders())
-        .or_else(|_| Members::new([node]))
-        .ok()?;
+    let members = Members::new(config.founders()).or_else(|_| Members::new([node])).ok()?;
     A::config(options, &members, node).ok()?;
     Some(A::service(options, &members, node, Boot(1)).application_name())
 }
@@ -71,11 +69,8 @@ struct ExpectedSettings<'a> {
 
 impl<'a> ExpectedSettings<'a> {
     fn of<R: Registry>(config: &'a Config) -> Self {
-        let mut expected = Self {
-            config,
-            protocol: SettingValues::new(),
-            application: SettingValues::new(),
-        };
+        let mut expected =
+            Self { config, protocol: SettingValues::new(), application: SettingValues::new() };
         super::visit::<R>(config, &mut expected);
         expected
     }
@@ -151,12 +146,7 @@ struct ReplyComparison {
 
 impl ReplyComparison {
     const fn new(node_count: usize) -> Self {
-        Self {
-            node_count,
-            compatible_count: 0,
-            differences: Vec::new(),
-            other_application: None,
-        }
+        Self { node_count, compatible_count: 0, differences: Vec::new(), other_application: None }
     }
 
     /// Adds a node's status. Returns whether the other nodes need not be waited for.
@@ -219,10 +209,7 @@ mod tests {
         let (same_groups, other_groups) = (status("4", &["…"]), status("3", &["…"]));
         assert_eq!(outcome(&[&healthy_status]), (1, None));
         assert_eq!(outcome(&[&older_release, &older_release]), (2, None));
-        assert_eq!(
-            outcome(&[&other_groups, &same_groups, &same_groups]),
-            (3, None)
-        );
+        assert_eq!(outcome(&[&other_groups, &same_groups, &same_groups]), (3, None));
         assert_eq!(outcome(&[]), (3, None));
         let expected = "the setting `groups` is 4 in this file and 3 on node 3";
         assert_eq!(

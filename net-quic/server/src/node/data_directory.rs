@@ -128,12 +128,8 @@ pub(super) fn stale_config_problem(config: &Config) -> Option<String> {
     let joins = joins_to_toml(config.readmitted(Index(1)));
     // `--rejoin` adds these peers for a node that was its group's only initial member.
     let configured_members = config.founders();
-    let unlisted_members = initial_members
-        .iter()
-        .filter(|node| !configured_members.contains(node));
-    let unlisted_members: Vec<_> = unlisted_members
-        .map(|node| format!("node {node}"))
-        .collect();
+    let unlisted_members = initial_members.iter().filter(|node| !configured_members.contains(node));
+    let unlisted_members: Vec<_> = unlisted_members.map(|node| format!("node {node}")).collect();
     let peers_advice = match unlisted_members.is_empty() {
         true => String::new(),
         false => format!(
@@ -181,10 +177,7 @@ fn lost_disk_remedy(config: &Config, lost_disk_id: DiskId, can_rejoin: bool) -> 
         true => {
             format!("restore {directory}, or have the group readmit the node with `--rejoin`")
         }
-        false => format!(
-            "restore {directory}, or {}",
-            fixed_membership_remedy(&config.algorithm)
-        ),
+        false => format!("restore {directory}, or {}", fixed_membership_remedy(&config.algorithm)),
     }
 }
 

@@ -36,10 +36,7 @@ pub(super) fn run(
         crate::output::eshowln!("{data_dir} is ready for node {node}: it keeps nothing there");
         return Ok(DONE);
     }
-    let log_identity = wal::Identity {
-        cluster,
-        node: NodeId(node),
-    };
+    let log_identity = wal::Identity { cluster, node: NodeId(node) };
     let disk = match wal::whose(&config.data) {
         Ok((stored_identity, disk)) if stored_identity == log_identity => {
             crate::output::eshowln!(
@@ -68,10 +65,7 @@ pub(super) fn run(
             disk
         }
         Err(error) => {
-            return Err(refusal(filter_rejoin_advice(
-                one_line(&error.into()),
-                can_rejoin,
-            )));
+            return Err(refusal(filter_rejoin_advice(one_line(&error.into()), can_rejoin)));
         }
     };
     if config.disk.is_none()

@@ -75,10 +75,7 @@ fn new_watcher(files: IdentityFiles) -> IdentityWatcher {
 }
 
 fn log_success(identity: &Identity) {
-    let remaining_validity = identity
-        .name()
-        .not_after
-        .duration_since(platform::wall_clock());
+    let remaining_validity = identity.name().not_after.duration_since(platform::wall_clock());
     let remaining_days = remaining_validity.unwrap_or_default().as_secs() / (24 * 3600);
     let revocation_note = match identity.revoked().is_empty() {
         true => ", and there is no revocation list",

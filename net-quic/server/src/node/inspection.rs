@@ -56,9 +56,8 @@ impl Inspection {
     pub fn counters(&self) -> BTreeMap<String, u64> {
         let total_sent = |suffix: &str| {
             let lanes = ["sent_control", "sent_log", "sent_bulk"];
-            let counts = lanes
-                .iter()
-                .filter_map(|lane| self.transport.get(&format!("{lane}{suffix}")));
+            let counts =
+                lanes.iter().filter_map(|lane| self.transport.get(&format!("{lane}{suffix}")));
             counts.sum()
         };
         let mut counters = self.counts.clone();
@@ -101,19 +100,13 @@ mod tests {
     #[test]
     fn costs_count_the_messages_of_every_class() {
         let mut inspection = Inspection::default();
-        for (name, count) in [
-            ("sent_log", 5),
-            ("sent_control", 2),
-            ("sent_log_bytes", 500),
-            ("received_log", 9),
-        ] {
+        for (name, count) in
+            [("sent_log", 5), ("sent_control", 2), ("sent_log_bytes", 500), ("received_log", 9)]
+        {
             inspection.transport.insert(name.to_owned(), count);
         }
         inspection.counts.insert("syncs".to_owned(), 3);
         let counters = inspection.counters();
-        assert_eq!(
-            (counters["messages"], counters["bytes"], counters["syncs"]),
-            (7, 500, 3)
-        );
+        assert_eq!((counters["messages"], counters["bytes"], counters["syncs"]), (7, 500, 3));
     }
 }

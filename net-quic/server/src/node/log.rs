@@ -58,13 +58,9 @@ fn build_filter(filter_text: &str) -> (EnvFilter, Vec<String>) {
             )
         })
         .collect();
-    if !directives
-        .iter()
-        .any(|directive| directive.parse::<LevelFilter>().is_ok())
-    {
-        let suspicious_directives = directives
-            .iter()
-            .filter(|directive| is_unknown_target(directive));
+    if !directives.iter().any(|directive| directive.parse::<LevelFilter>().is_ok()) {
+        let suspicious_directives =
+            directives.iter().filter(|directive| is_unknown_target(directive));
         mistakes.extend(suspicious_directives.map(|directive| {
             format!(
                 "`{directive}` is not a log level, so it is treated as a module; warnings from other \
@@ -75,14 +71,9 @@ fn build_filter(filter_text: &str) -> (EnvFilter, Vec<String>) {
             directives.push("warn");
         }
     }
-    let expanded_directives: Vec<_> = directives
-        .into_iter()
-        .flat_map(with_current_crate_name)
-        .collect();
-    (
-        EnvFilter::builder().parse_lossy(expanded_directives.join(",")),
-        mistakes,
-    )
+    let expanded_directives: Vec<_> =
+        directives.into_iter().flat_map(with_current_crate_name).collect();
+    (EnvFilter::builder().parse_lossy(expanded_directives.join(",")), mistakes)
 }
 
 /// Up to release 0.1.1 this crate's modules were in `xtask`, so a directive for `xtask` selects both.
@@ -122,11 +113,7 @@ mod tests {
             assert_eq!((filter.to_string().as_str(), mistakes.len()), (expected, 0));
         }
         for (text, expected_directive, mistake_count) in [
-            (
-                "warn, consensus_request=trace",
-                "consensus_request=trace",
-                0,
-            ),
+            ("warn, consensus_request=trace", "consensus_request=trace", 0),
             ("warn,xtask::node=info", "consensus_node::node=info", 0),
             ("warn,own_algorithm", "own_algorithm=trace", 0),
             ("own_algorithm", "own_algorithm=trace", 1),

@@ -119,11 +119,8 @@ pub(crate) fn run<R: Registry>(flags: &NodeFlags) -> anyhow::Result<u8> {
     protocol_options::warn_of_classic_mode(&config);
     // Rejoining renames the data directory, so it comes after all checks of the configuration.
     if let Some(operator_dir) = &flags.rejoin {
-        config = crate::operate::run(readmit::<R>(Rejoin::new(
-            &flags.config,
-            config,
-            operator_dir,
-        )))?;
+        config =
+            crate::operate::run(readmit::<R>(Rejoin::new(&flags.config, config, operator_dir)))?;
         reload_triggers.reloader.config = config.clone();
     }
     if let Some(problem) = config.cannot_join() {
@@ -214,10 +211,7 @@ fn inapplicable_settings<R: Registry>(config: &Config) -> Vec<String> {
             config.groups
         ));
     }
-    let mut checker = OptionsChecker {
-        named_options: &config.options,
-        problems: &mut problems,
-    };
+    let mut checker = OptionsChecker { named_options: &config.options, problems: &mut problems };
     visit_without_options::<R>(config, &mut checker);
     problems
 }
@@ -250,13 +244,7 @@ impl PlacedVisitor for NoopVisitor {
 /// configuration places it.
 fn visit<R: Registry>(config: &Config, visitor: &mut impl PlacedVisitor) -> bool {
     let named_options = &config.options;
-    visit_without_options::<R>(
-        config,
-        &mut WithOptions {
-            named_options,
-            visitor,
-        },
-    )
+    visit_without_options::<R>(config, &mut WithOptions { named_options, visitor })
 }
 
 fn visit_without_options<R: Registry>(config: &Config, visitor: &mut impl PlacedVisitor) -> bool {

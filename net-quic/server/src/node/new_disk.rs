@@ -12,10 +12,7 @@ use net_quic::node::OfflineDirectory;
 pub fn renew(config: &Config) -> anyhow::Result<DiskId> {
     let directory = OfflineDirectory::resolve(&config.data)?;
     directory.archive()?;
-    let config = Config {
-        data: directory.path().to_owned(),
-        ..config.clone()
-    };
+    let config = Config { data: directory.path().to_owned(), ..config.clone() };
     let cluster = config.identity.load()?.name().cluster;
     super::format(&config, cluster)
 }
@@ -63,10 +60,7 @@ pub(super) mod tests {
         let old_identity = fs::read(directory.0.join("data-1/identity")).expect("it was formatted");
         renew(&config).expect("it is moved aside");
         let archived_identity = fs::read(directory.0.join("data-1.damaged-1/identity"));
-        assert_eq!(
-            archived_identity.expect("nothing is thrown away"),
-            old_identity
-        );
+        assert_eq!(archived_identity.expect("nothing is thrown away"), old_identity);
         let new_identity = fs::read(directory.0.join("data-1/identity"));
         assert_ne!(new_identity.expect("there is a new disk"), old_identity);
     }
@@ -131,15 +125,10 @@ pub(super) mod tests {
     fn a_node_that_runs_keeps_its_directory_though_its_lock_file_is_deleted() {
         let (directory, _, config) = TestDir::new("unlocked", &free_addresses(1));
         let data_dir = directory.0.join("data-1");
-        let dir_lock = RealFileSystem
-            .lock_dir(&data_dir)
-            .expect("it can be locked");
+        let dir_lock = RealFileSystem.lock_dir(&data_dir).expect("it can be locked");
         assert!(dir_lock.is_some() && !data_dir.join("lock").exists());
         let error = renew(&config).expect_err("a node runs");
-        assert!(matches!(
-            error.downcast_ref(),
-            Some(ReplaceError::Log(OpenError::Locked { .. }))
-        ));
+        assert!(matches!(error.downcast_ref(), Some(ReplaceError::Log(OpenError::Locked { .. }))));
         assert!(data_dir.join("identity").exists());
     }
 }

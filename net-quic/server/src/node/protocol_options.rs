@@ -33,9 +33,7 @@ pub fn apply_options<A: Runnable>(
 
 /// Whether the options configure leases for reads.
 pub fn uses_lease(named_options: &NamedOptions) -> bool {
-    named_options
-        .get("reads")
-        .is_some_and(|reads| reads == "lease")
+    named_options.get("reads").is_some_and(|reads| reads == "lease")
         || named_options.contains_key("lease_percent")
         || named_options.contains_key("lease_ms")
 }
@@ -51,10 +49,7 @@ pub(crate) fn initial_options_line(algorithm: &str) -> &'static str {
 
 /// Logs a warning if the node runs three-phase commit in classic mode, except in a benchmark.
 pub(super) fn warn_of_classic_mode(config: &Config) {
-    let is_classic = config
-        .options
-        .get("mode")
-        .is_none_or(|mode| mode == "classic");
+    let is_classic = config.options.get("mode").is_none_or(|mode| mode == "classic");
     if config.algorithm == THREE_PHASE && is_classic && config.supervisor.is_none() {
         tracing::warn!(
             "three-phase commit runs in classic mode, in which a partition or a slow node can \

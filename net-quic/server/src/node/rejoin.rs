@@ -91,13 +91,9 @@ impl Rejoin {
         let data_dir = self.spawn_io(Self::check_files).await.map_err(refused)?;
         let mut options = ChangeOptions::default().with_groups(groups.iter().copied());
         options.progress = progress;
-        let replacement = DiskReplacement::prepare(&client, node, &options)
-            .await
-            .map_err(refused)?;
-        if self
-            .intact_disk
-            .as_ref()
-            .is_some_and(|intact_disk| replacement.is_admitted(intact_disk))
+        let replacement =
+            DiskReplacement::prepare(&client, node, &options).await.map_err(refused)?;
+        if self.intact_disk.as_ref().is_some_and(|intact_disk| replacement.is_admitted(intact_disk))
         {
             tracing::warn!(
                 "{} is intact and admitted, so `--rejoin` keeps it; to replace it anyway, stop the \
@@ -110,9 +106,8 @@ impl Rejoin {
             Some(address) => address,
             None => {
                 let known_address = replacement.address();
-                let known_address = self
-                    .spawn_io(|this| save_or_load_address(&this.file, known_address))
-                    .await;
+                let known_address =
+                    self.spawn_io(|this| save_or_load_address(&this.file, known_address)).await;
                 added_node_address(&self.config, known_address).map_err(config_error)?
             }
         };
@@ -129,10 +124,7 @@ impl Rejoin {
         } else {
             // An in-memory node generates its disk ID when it starts.
             let change = Change::Readmit(net_quic::member_at(node, DiskId::default(), &address));
-            let change_result = client
-                .ensure(&change, &options)
-                .await
-                .map_err(ReplaceError::from);
+            let change_result = client.ensure(&change, &options).await.map_err(ReplaceError::from);
             change_result.map(|outcome| (DiskId::default(), outcome.index))
         };
         let (disk, index) = match readmission {
@@ -154,20 +146,12 @@ impl Rejoin {
         (config.disk, config.joins) = (Some(Disk(disk)), config.readmitted(index));
         // Warn only now: readmission has set this address, overriding any concurrent move.
         warn_of_move(&config, &address);
-        let values = [
-            ("joins", joins_to_toml(config.joins)),
-            ("disk", format!("\"{disk}\"")),
-        ];
+        let values = [("joins", joins_to_toml(config.joins)), ("disk", format!("\"{disk}\""))];
         let write_result = self.spawn_io(move |this| {
             let _ = fs::remove_file(address_file(&this.file));
             let write_result = update_config_file(&this.file, &values, &mut unlisted_peers);
             write_result.map_err(|error| {
-                refusal(failed_config_update_message(
-                    node.0,
-                    &error,
-                    &values,
-                    &unlisted_peers,
-                ))
+                refusal(failed_config_update_message(node.0, &error, &values, &unlisted_peers))
             })
         });
         write_result.await.map(|()| config)
@@ -203,9 +187,7 @@ impl Rejoin {
         let ((identity, listed_hosts), config) = (read_files.await?, &self.config);
         // Either source may be stale, so try the addresses from both.
         let hosts = listed_hosts.into_iter().chain(config.others());
-        let hosts: BTreeSet<_> = hosts
-            .filter(|(node, _)| *node != NodeId(config.node))
-            .collect();
+        let hosts: BTreeSet<_> = hosts.filter(|(node, _)| *node != NodeId(config.node)).collect();
         anyhow::ensure!(
             !hosts.is_empty(),
             "only other nodes can readmit node {}, and neither its file nor those in {} list any: \
@@ -224,11 +206,7 @@ impl Rejoin {
     /// Checks that the file can be edited and that the node is stopped. Later the old directory is
     /// gone, and the group expects the new disk. Returns the data directory without symlinks.
     fn check_files(&self) -> anyhow::Result<OfflineDirectory> {
-        let placeholder_peer = Peer {
-            node: 0,
-            address: String::new(),
-            disk: None,
-        };
+        let placeholder_peer = Peer { node: 0, address: String::new(), disk: None };
         let placeholder_peers = match self.config.lists_others() {
             true => &[][..],
             false => &[placeholder_peer],
@@ -288,10 +266,7 @@ fn save_or_load_address(
     known_address: Option<HostAddress>,
 ) -> Option<HostAddress> {
     let Some(known_address) = known_address else {
-        return fs::read_to_string(address_file(config_path))
-            .ok()?
-            .parse()
-            .ok();
+        return fs::read_to_string(address_file(config_path)).ok()?.parse().ok();
     };
     // Best effort: the file is needed only if this command is interrupted.
     let _ = fs::write(address_file(config_path), known_address.to_string());
@@ -345,15 +320,10 @@ fn failed_config_update_message(
     values: &[(&str, String)],
     unlisted_peers: &[Peer],
 ) -> String {
-    let lines = values
+    let lines = values.iter().map(|(key, value)| format!("`{key} = {value}`"));
+    let peer_instructions = unlisted_peers
         .iter()
-        .map(|(key, value)| format!("`{key} = {value}`"));
-    let peer_instructions = unlisted_peers.iter().map(|peer| {
-        format!(
-            "add a [[peer]] for node {} at {}, ",
-            peer.node, peer.address
-        )
-    });
+        .map(|peer| format!("add a [[peer]] for node {} at {}, ", peer.node, peer.address));
     format!(
         "{error:#}. The group has readmitted node {node}: write {} at the top of the file, replacing any existing values, \
          {}start the node without `--rejoin`, and let it vote with `members --promote {node}`",
@@ -391,10 +361,9 @@ fn old_data_hint(data_dir: &Path) -> String {
     let directories: Vec<_> = directories.collect();
     match directories.is_empty() {
         true => String::new(),
-        false => format!(
-            "; its old data is no longer needed: delete {}",
-            directories.join(" and ")
-        ),
+        false => {
+            format!("; its old data is no longer needed: delete {}", directories.join(" and "))
+        }
     }
 }
 
@@ -403,10 +372,7 @@ fn old_data_hint(data_dir: &Path) -> String {
 fn hosts_listed_in(directory: &Path) -> BTreeSet<(NodeId, HostAddress)> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let files = entries.map(|entry| entry.path());
-    let files = files.filter(|file| {
-        file.extension()
-            .is_some_and(|extension| extension == "toml")
-    });
+    let files = files.filter(|file| file.extension().is_some_and(|extension| extension == "toml"));
     // An unreadable file may belong to another program.
     let configs = files.filter_map(|file| Config::read(&file).ok());
     configs.flat_map(|config| config.hosts()).collect()
@@ -457,10 +423,8 @@ mod tests {
     async fn a_wrong_directory_for_the_operator_changes_nothing() {
         let (directory, _, mut config) = TestDir::new("nobody", &free_addresses(1));
         config.groups = 2;
-        let (file, identity_file) = (
-            directory.0.join("node-1.toml"),
-            directory.0.join("data-1/identity"),
-        );
+        let (file, identity_file) =
+            (directory.0.join("node-1.toml"), directory.0.join("data-1/identity"));
         let read = |file| fs::read(file).expect("it was not moved");
         let contents_before = (read(&file), read(&identity_file));
         let wrong_path = directory.0.join("typo");
@@ -487,18 +451,11 @@ mod tests {
             let host = cluster.start_host(settings).await.expect("it starts");
             for group in config.group_ids() {
                 let settings = ReplicaSettings::<Raft>::new(group, config.founders());
-                replicas.push(
-                    compiled::start_replica(&host, settings)
-                        .await
-                        .expect("it starts"),
-                );
+                replicas.push(compiled::start_replica(&host, settings).await.expect("it starts"));
             }
         }
         // Stop as soon as the first group is contacted.
-        let (rejoin, contacted) = (
-            Rejoin::new(&file, config.clone(), &directory.0),
-            Notify::new(),
-        );
+        let (rejoin, contacted) = (Rejoin::new(&file, config.clone(), &directory.0), Notify::new());
         let progress = |_| contacted.notify_one();
         tokio::select! {
             biased;
@@ -516,20 +473,14 @@ mod tests {
     fn a_failed_readmission_names_the_renamed_directory() {
         let (directory, _, config) = TestDir::new("unfinished", &free_addresses(1));
         let error = anyhow::anyhow!("no answer");
-        assert_eq!(
-            failed_readmission_message(&error, &config.data),
-            "no answer"
-        );
+        assert_eq!(failed_readmission_message(&error, &config.data), "no answer");
         let data_dir = config.data.clone();
         // The second attempt moves nothing.
         for _ in 0..2 {
             renew(&config).expect("nothing is in its way");
             let message = failed_readmission_message(&error, &data_dir);
             let archive_dir = directory.0.join("data-1.damaged-1");
-            assert!(
-                message.ends_with(&archive_dir.display().to_string()),
-                "{message}"
-            );
+            assert!(message.ends_with(&archive_dir.display().to_string()), "{message}");
         }
     }
 
@@ -540,10 +491,7 @@ mod tests {
         renew(&config).expect("nothing is in its way");
         let message = old_data_hint(&config.data);
         let archive_dir = directory.0.join("data-1.damaged-1");
-        assert!(
-            message.ends_with(&archive_dir.display().to_string()),
-            "{message}"
-        );
+        assert!(message.ends_with(&archive_dir.display().to_string()), "{message}");
     }
 
     /// Either the node's file or the operator's directory may be a stale copy.
@@ -560,18 +508,14 @@ mod tests {
         for name in ["ca.pem", "operator.pem", "operator.key"] {
             fs::copy(directory.0.join(name), operator_dir.join(name)).expect("it is there");
         }
-        for (own_config, operator_config) in [
-            (&stale_config, &current_config),
-            (&current_config, &stale_config),
-        ] {
+        for (own_config, operator_config) in
+            [(&stale_config, &current_config), (&current_config, &stale_config)]
+        {
             let text = toml::to_string(operator_config).expect("it can be written");
             fs::write(operator_dir.join("node-1.toml"), text)
                 .expect("the test directory is writable");
-            let rejoin = Rejoin::new(
-                &directory.0.join("node-1.toml"),
-                own_config.clone(),
-                &operator_dir,
-            );
+            let rejoin =
+                Rejoin::new(&directory.0.join("node-1.toml"), own_config.clone(), &operator_dir);
             let client = rejoin.client().await.expect("its certificate is there");
             let status = client.inspect(NodeId(2), Duration::from_secs(20)).await;
             assert!(status.is_ok(), "{status:?}");
@@ -600,10 +544,7 @@ mod tests {
         let start = |node| cluster.start::<Raft, _>(NodeId(node), KeyValue::default());
         let (node_1, node_2) = tokio::join!(start(1), start(2));
         let (node_1, node_2) = (node_1.expect("it starts"), node_2.expect("it starts"));
-        let ready_results = (
-            node_1.wait_until_ready().await,
-            node_2.wait_until_ready().await,
-        );
+        let ready_results = (node_1.wait_until_ready().await, node_2.wait_until_ready().await);
         assert!(ready_results.0.is_some() && ready_results.1.is_some());
         let rejoin = Rejoin::new(&directory.0.join("node-1.toml"), config, &directory.0);
         let promote_result = tokio::time::timeout(Duration::from_secs(60), rejoin.promote()).await;

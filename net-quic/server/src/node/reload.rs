@@ -82,9 +82,7 @@ impl Reloader {
             }
         };
         let identity_files = new_config.as_ref().map(|new_config| &new_config.identity);
-        self.identity_reloader
-            .reload(replicas[0].1, identity_files)
-            .await;
+        self.identity_reloader.reload(replicas[0].1, identity_files).await;
         if let Some(new_config) = new_config {
             apply_settings::<R, A>(replicas, &self.file, &mut self.config, &new_config);
         }
@@ -105,18 +103,14 @@ fn apply_settings<R: Registry, A: Runnable>(
     first_replica.set_hosts(new_config.hosts());
     // Track the current addresses, for the error if a later file omits a peer.
     for peer in &mut config.peers {
-        if let Some(new_peer) = new_config
-            .peers
-            .iter()
-            .find(|candidate| candidate.node == peer.node)
+        if let Some(new_peer) =
+            new_config.peers.iter().find(|candidate| candidate.node == peer.node)
         {
             peer.address.clone_from(&new_peer.address);
         }
     }
     prefer_leaders(replicas, new_config);
-    config
-        .preferred_leaders
-        .clone_from(&new_config.preferred_leaders);
+    config.preferred_leaders.clone_from(&new_config.preferred_leaders);
     if new_config.election_timeout != config.election_timeout {
         set_election_timeout::<R, A>(replicas, config, new_config);
     }
@@ -164,9 +158,7 @@ fn apply_settings<R: Registry, A: Runnable>(
 pub(super) fn prefer_leaders<A: Runnable>(replicas: &Replicas<'_, A>, config: &Config) {
     for (group, replica) in replicas {
         let current_membership = replica.group();
-        let voters = current_membership
-            .iter()
-            .flat_map(|membership| &membership.members.voters);
+        let voters = current_membership.iter().flat_map(|membership| &membership.members.voters);
         let mut voters: Vec<_> = voters.map(|member| member.node).collect();
         if voters.is_empty() {
             voters = config.founders();
@@ -185,9 +177,9 @@ pub(super) fn schedule_checksums<A: Runnable>(replicas: &Replicas<'_, A>, config
 
 /// Applies the configured memory limit to every replicated log.
 pub(super) fn limit_log_memory<A: Runnable>(replicas: &Replicas<'_, A>, config: &Config) {
-    let bytes = config.log_memory.map_or(Eviction::BYTES_DEFAULT, |bytes| {
-        usize::try_from(bytes).unwrap_or(usize::MAX)
-    });
+    let bytes = config
+        .log_memory
+        .map_or(Eviction::BYTES_DEFAULT, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
     for (_, replica) in replicas {
         replica.set_log_memory(bytes);
     }
@@ -215,18 +207,13 @@ fn set_election_timeout<R: Registry, A: Runnable>(
              the two rolling restarts in docs/operating/settings.md"
         );
     }
-    let requested_config = Config {
-        election_timeout: new_config.election_timeout,
-        ..config.clone()
-    };
+    let requested_config =
+        Config { election_timeout: new_config.election_timeout, ..config.clone() };
     let Some(options) = options::<R, A>(&requested_config) else {
         return;
     };
     // A node without leases exchanges no messages with a leader that uses them.
-    match replicas
-        .iter()
-        .try_for_each(|(_, replica)| replica.set_timeouts(&options, Leases::Off))
-    {
+    match replicas.iter().try_for_each(|(_, replica)| replica.set_timeouts(&options, Leases::Off)) {
         Ok(()) => {
             config.election_timeout = new_config.election_timeout;
             let timeout = config.election_timeout.map(Duration::from);
@@ -249,11 +236,7 @@ fn log_unknown_leaders<A: Runnable>(replica: &RunningNode<A>, config_path: &Path
             members.voters.iter().chain(&members.learners)
         });
         if membership.is_some() && !members.any(|member| member.node == leader) {
-            tracing::warn!(
-                "{}: {}",
-                config_path.display(),
-                not_a_member_message(leader)
-            );
+            tracing::warn!("{}: {}", config_path.display(), not_a_member_message(leader));
         }
     }
 }
@@ -299,10 +282,7 @@ fn undo_advice(current_config: &Config, key: &str) -> String {
 /// The changed keys that even a restart cannot apply.
 fn immutable_changes(current_config: &Config, new_config: &Config) -> Vec<&'static str> {
     changed_keys([
-        (
-            "algorithm",
-            current_config.algorithm == new_config.algorithm,
-        ),
+        ("algorithm", current_config.algorithm == new_config.algorithm),
         ("groups", current_config.groups == new_config.groups),
         ("shards", current_config.shards == new_config.shards),
         ("node", current_config.node == new_config.node),
@@ -343,27 +323,15 @@ fn changed_initial_members(current_config: &Config, new_config: &Config) -> Vec<
 /// The changed keys that need a restart.
 fn restart_changes(current_config: &Config, new_config: &Config) -> Vec<&'static str> {
     changed_keys([
-        (
-            "coordinator",
-            current_config.coordinator == new_config.coordinator,
-        ),
+        ("coordinator", current_config.coordinator == new_config.coordinator),
         ("listen", current_config.listen == new_config.listen),
         ("data", current_config.data == new_config.data),
-        (
-            "durability",
-            current_config.durability == new_config.durability,
-        ),
+        ("durability", current_config.durability == new_config.durability),
         ("monitor", current_config.monitor == new_config.monitor),
         ("clients", current_config.clients == new_config.clients),
         ("workers", current_config.workers == new_config.workers),
-        (
-            "idle_poll",
-            current_config.idle_poll == new_config.idle_poll,
-        ),
-        (
-            "apply_apart",
-            current_config.apply_apart == new_config.apply_apart,
-        ),
+        ("idle_poll", current_config.idle_poll == new_config.idle_poll),
+        ("apply_apart", current_config.apply_apart == new_config.apply_apart),
         ("options", current_config.options == new_config.options),
         ("link", current_config.link == new_config.link),
     ])

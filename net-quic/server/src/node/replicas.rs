@@ -47,23 +47,15 @@ impl<A: Runnable> Replicas<A> {
         // one.
         node.require_equal(GROUPS_SETTING, "1");
         start_grace_period_if_unconfirmed(config, &node);
-        Ok(Self {
-            replicas: vec![(GroupId::default(), node)],
-            host: None,
-        })
+        Ok(Self { replicas: vec![(GroupId::default(), node)], host: None })
     }
 
     async fn start_on_host(config: &Config, settings: Settings<A>) -> anyhow::Result<Self> {
         let to_refusal = |error| refusal(explain_start_error(config, error));
         let (protocol_options, runtime_options) =
             (settings.protocol.clone(), settings.runtime.clone());
-        let host = Host::start(host_settings(settings))
-            .await
-            .map_err(to_refusal)?;
-        let stored_groups = host
-            .groups()
-            .into_iter()
-            .map(|hosted_group| hosted_group.group);
+        let host = Host::start(host_settings(settings)).await.map_err(to_refusal)?;
+        let stored_groups = host.groups().into_iter().map(|hosted_group| hosted_group.group);
         check_group_count(config, stored_groups).map_err(refused)?;
         store_group_count(config);
         host.require_equal(GROUPS_SETTING, &config.groups.to_string());
@@ -78,18 +70,14 @@ impl<A: Runnable> Replicas<A> {
                 ..runtime_options.clone()
             };
             let startup = compiled::start_replica(&host, settings);
-            let startup = startup
-                .await
-                .inspect(|replica| start_grace_period_if_unconfirmed(config, replica));
+            let startup =
+                startup.await.inspect(|replica| start_grace_period_if_unconfirmed(config, replica));
             startup.map(|replica| (group, replica))
         };
         let starts = stream::iter(config.group_ids()).map(start_group);
         let replicas = starts.buffered(CONCURRENT_STARTS).try_collect().await;
         let replicas = replicas.map_err(to_refusal)?;
-        Ok(Self {
-            replicas,
-            host: Some(host),
-        })
+        Ok(Self { replicas, host: Some(host) })
     }
 
     /// The first replica. Node-wide state, such as connections, can be changed through any replica.
@@ -99,10 +87,7 @@ impl<A: Runnable> Replicas<A> {
 
     /// All replicas.
     pub(super) fn all(&self) -> Vec<(GroupId, &RunningNode<A>)> {
-        self.replicas
-            .iter()
-            .map(|(group, replica)| (*group, replica))
-            .collect()
+        self.replicas.iter().map(|(group, replica)| (*group, replica)).collect()
     }
 
     /// Serves metrics and probes for all replicas.
@@ -125,9 +110,7 @@ impl<A: Runnable> Replicas<A> {
         let mut exits: Vec<_> = exits.map(Box::pin).collect();
         let first_exit = poll_fn(|context| {
             let mut poll_results = exits.iter_mut().map(|exit| exit.as_mut().poll(context));
-            poll_results
-                .find(|poll_result| poll_result.is_ready())
-                .unwrap_or(Poll::Pending)
+            poll_results.find(|poll_result| poll_result.is_ready()).unwrap_or(Poll::Pending)
         });
         first_exit.await
     }

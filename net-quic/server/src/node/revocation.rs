@@ -19,15 +19,9 @@ pub(super) fn load(
     configured_crl: Option<&Path>,
     ca_paths: &[&Path],
 ) -> Result<Identity, NetError> {
-    let crl_files = ca_paths
-        .iter()
-        .flat_map(|authority| crl_files_beside(authority));
+    let crl_files = ca_paths.iter().flat_map(|authority| crl_files_beside(authority));
     let mut crls = Vec::new();
-    for file in configured_crl
-        .map(Path::to_owned)
-        .into_iter()
-        .chain(crl_files)
-    {
+    for file in configured_crl.map(Path::to_owned).into_iter().chain(crl_files) {
         for crl in identity.clone().with_crl_file(&file)?.revoked() {
             if !crls.contains(crl) {
                 crls.push(crl.clone());
@@ -82,11 +76,7 @@ mod tests {
         assert!(crl_files_beside(&authority).is_empty());
         for (target, expected_count) in [("secret/revoked.pem", 0), ("unmounted/revoked.pem", 1)] {
             symlink(target, &crl_path)?;
-            assert_eq!(
-                crl_files_beside(&authority).len(),
-                expected_count,
-                "{target}"
-            );
+            assert_eq!(crl_files_beside(&authority).len(), expected_count, "{target}");
             fs::remove_file(&crl_path)?;
         }
         // An older list on the volume does not hide the Secret's.

@@ -71,22 +71,14 @@ async fn serve<R: Registry, A: Runnable>(
     identity: Identity,
     options: A::Options,
     flags: &NodeFlags,
-    ReloadTriggers {
-        requests: reload_requests,
-        reloader,
-    }: &mut ReloadTriggers,
+    ReloadTriggers { requests: reload_requests, reloader }: &mut ReloadTriggers,
 ) -> anyhow::Result<u8> {
     let terminated = terminated()?;
     let mut settings = build_settings::<A>(&config, identity)?;
     settings.protocol = options;
-    let injects_disk_faults = config
-        .supervisor
-        .is_some_and(|parent| parent.injects_disk_faults);
+    let injects_disk_faults = config.supervisor.is_some_and(|parent| parent.injects_disk_faults);
     let harness = injects_disk_faults.then(|| program::harness("breaks_disk"));
-    let faulty_disk = harness
-        .transpose()
-        .map_err(refusal)?
-        .map(Harness::faulty_disk);
+    let faulty_disk = harness.transpose().map_err(refusal)?.map(Harness::faulty_disk);
     if let Some(faulty_disk) = &faulty_disk {
         settings.files = faulty_disk.clone();
     }
@@ -161,10 +153,7 @@ async fn start_replicas<A: Runnable>(
     config: &Config,
     settings: Settings<A>,
 ) -> anyhow::Result<Replicas<A>> {
-    let log_identity = wal::Identity {
-        cluster: settings.cluster,
-        node: settings.node,
-    };
+    let log_identity = wal::Identity { cluster: settings.cluster, node: settings.node };
     record_disk_ids(config_path, config, log_identity, A::READMITS)?;
     let start_result = Replicas::start(config, settings).await;
     let replicas = start_result
@@ -198,16 +187,11 @@ pub async fn meet(
     config: &Config,
     address: SocketAddr,
 ) -> anyhow::Result<BTreeMap<NodeId, SocketAddr>> {
-    supervised::report_ready(NodeAddress {
-        node: config.node,
-        address,
-    })?;
+    supervised::report_ready(NodeAddress { node: config.node, address })?;
     // Reading blocks, and the node must continue meanwhile.
     let peer_list = tokio::task::spawn_blocking(supervised::read_peers).await??;
     let addresses = peer_list.peers.into_iter();
-    Ok(addresses
-        .map(|peer| (NodeId(peer.node), peer.address))
-        .collect())
+    Ok(addresses.map(|peer| (NodeId(peer.node), peer.address)).collect())
 }
 
 /// The emulated links of the configuration.
@@ -225,10 +209,7 @@ pub(super) fn link_control(config: &Config) -> Result<Option<LinkControl>, LinkE
 }
 
 fn build_settings<A: Runnable>(config: &Config, identity: Identity) -> anyhow::Result<Settings<A>> {
-    let members = config
-        .founders()
-        .into_iter()
-        .map(|node| (node, UNKNOWN_ADDRESS));
+    let members = config.founders().into_iter().map(|node| (node, UNKNOWN_ADDRESS));
     let cluster = identity.name().cluster;
     let mut runtime = runtime::Options::default();
     runtime.calls_open = config.open_calls_max.unwrap_or(runtime.calls_open);

@@ -55,10 +55,7 @@ pub(crate) fn read_group_count(data_dir: &Path) -> anyhow::Result<Option<u32>> {
 
 /// Durably stores the number of groups.
 pub(crate) fn write_group_count(data_dir: &Path, group_count: u32) -> io::Result<()> {
-    let (file, text) = (
-        group_count_path(data_dir),
-        format!("{group_count} {group_count}\n"),
-    );
+    let (file, text) = (group_count_path(data_dir), format!("{group_count} {group_count}\n"));
     let temporary_path = file.with_extension("new");
     replace_file(&RealFileSystem, &temporary_path, &file, text.as_bytes())
 }
@@ -84,11 +81,8 @@ pub(super) fn check_group_count(
         );
     }
     // A directory from an earlier release has no `groups/number`.
-    let is_unexpected = |group: &GroupId| {
-        config
-            .group_ids()
-            .all(|configured_group| configured_group != *group)
-    };
+    let is_unexpected =
+        |group: &GroupId| config.group_ids().all(|configured_group| configured_group != *group);
     match stored_groups.into_iter().find(is_unexpected) {
         Some(group) => anyhow::bail!(unexpected_group_message(config, group)),
         None => Ok(()),
@@ -134,11 +128,7 @@ pub(super) fn explain_start_error(config: &Config, error: StartError) -> String 
             "{} belongs to a node with shards: write the line `shards` as it was, or choose another data directory",
             dir.display()
         ),
-        StartError::OtherProtocol {
-            dir,
-            found,
-            started,
-        } if started == SHARDED => format!(
+        StartError::OtherProtocol { dir, found, started } if started == SHARDED => format!(
             "{shards_prefix}{} belongs to a node of {found} without shards: remove the line `shards`, or choose another data directory",
             dir.display()
         ),
@@ -177,10 +167,7 @@ mod tests {
         std::fs::write(group_count_path(&config.data), "2 3\n")
             .expect("the test directory is writable");
         let error = check_group_count(&config, []).expect_err("a digit has changed");
-        assert!(
-            error.to_string().contains("groups/number is damaged"),
-            "{error}"
-        );
+        assert!(error.to_string().contains("groups/number is damaged"), "{error}");
     }
 
     #[test]

@@ -151,12 +151,7 @@ fn show_backup(backup: &Backup) {
 }
 
 fn show_groups(backup: &GroupsBackup) {
-    let manifests = || {
-        backup
-            .groups()
-            .iter()
-            .map(|(id, group)| (id, group.manifest()))
-    };
+    let manifests = || backup.groups().iter().map(|(id, group)| (id, group.manifest()));
     crate::output::showln!(
         "{} is whole: {} bytes, {} groups of cluster {}",
         backup.file().display(),
@@ -186,9 +181,7 @@ fn show_shards(backup: &ShardBackup) {
 /// # Errors
 /// A refusal if the backup was not restored.
 pub(crate) fn restore<R: Registry>(flags: &RestoreFlags) -> anyhow::Result<u8> {
-    let (file, damage_error) = (flags.file.display(), |error| {
-        refusal(describe_damage(&error))
-    });
+    let (file, damage_error) = (flags.file.display(), |error| refusal(describe_damage(&error)));
     let activity = Activity::begin("restore", BackupProgress::Verifying);
     if ShardBackup::is_in(&flags.file) {
         let backup = ShardBackup::verify(&flags.file).map_err(damage_error)?;
@@ -216,20 +209,11 @@ pub(crate) fn restore<R: Registry>(flags: &RestoreFlags) -> anyhow::Result<u8> {
     };
     let addresses = layout::socket_addresses(&flags.at)?;
     // Only Multi-Paxos epochs, which are ballots, contain a node ID.
-    let has_ballot_epochs = groups
-        .values()
-        .all(|group| group.manifest().epoch.to_words()[1] > 0);
-    let default_algorithm = if has_ballot_epochs {
-        "multipaxos"
-    } else {
-        "raft"
-    };
+    let has_ballot_epochs = groups.values().all(|group| group.manifest().epoch.to_words()[1] > 0);
+    let default_algorithm = if has_ballot_epochs { "multipaxos" } else { "raft" };
     let algorithm = flags.algorithm.as_deref().unwrap_or(default_algorithm);
     let algorithm = names::known(algorithm, &R::names()).unwrap_or(algorithm);
-    activity.step(format_args!(
-        "writing the data directories in {}",
-        dir.display()
-    ));
+    activity.step(format_args!("writing the data directories in {}", dir.display()));
     let create_result = interrupt::stoppable(|stop_requested| {
         let mut visitor = RestoreVisitor {
             stop_requested,
@@ -287,12 +271,8 @@ impl Visitor for RestoreVisitor<'_> {
                 LogBackup::Groups(backup) => Source::GroupsBackup(backup),
             };
             let options = RecoveryOptions::default().with_cancellation(self.stop_requested);
-            self.result = Some(recovery::create_cluster::<A>(
-                source,
-                self.dir,
-                self.addresses,
-                options,
-            ));
+            self.result =
+                Some(recovery::create_cluster::<A>(source, self.dir, self.addresses, options));
         }
     }
 }
@@ -309,9 +289,6 @@ mod tests {
             offset: 7,
             what: "it ends early",
         });
-        assert_eq!(
-            message,
-            "cut.backup is damaged at byte 7: it ends early: take an older backup"
-        );
+        assert_eq!(message, "cut.backup is damaged at byte 7: it ends early: take an older backup");
     }
 }

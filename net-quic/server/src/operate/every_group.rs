@@ -77,9 +77,9 @@ pub(super) async fn transfer_leadership(
 fn leadership_obstacle(membership: &Membership, node: NodeId) -> Option<String> {
     match membership.members.get(&node) {
         None => Some(Obstacle::NotAMember(node).to_string()),
-        Some(member_info) if !member_info.is_voter => Some(format!(
-            "node {node} does not vote yet: first `members --promote {node}`"
-        )),
+        Some(member_info) if !member_info.is_voter => {
+            Some(format!("node {node} does not vote yet: first `members --promote {node}`"))
+        }
         Some(_) => None,
     }
 }
@@ -170,9 +170,7 @@ pub(super) async fn undo_add(
 #[must_use]
 #[doc(alias = "group_response")]
 pub fn answer(error: &anyhow::Error) -> Option<ManageError> {
-    error
-        .downcast_ref::<ChangeFailed>()
-        .map(|error| error.error)
+    error.downcast_ref::<ChangeFailed>().map(|error| error.error)
 }
 
 #[cfg(test)]

@@ -120,18 +120,13 @@ impl Members {
         let mut inactive_voter_group_counts = BTreeMap::new();
         for membership in &memberships {
             let is_voter = |node: &&NodeId| {
-                membership
-                    .members
-                    .get(*node)
-                    .is_some_and(|member_info| member_info.is_voter)
+                membership.members.get(*node).is_some_and(|member_info| member_info.is_voter)
             };
             for node in membership.left_out.iter().filter(is_voter) {
                 *inactive_voter_group_counts.entry(*node).or_default() += 1;
             }
         }
-        let members = memberships
-            .into_iter()
-            .flat_map(|membership| membership.members);
+        let members = memberships.into_iter().flat_map(|membership| membership.members);
         let addresses = members.map(|(node, member_info)| {
             if !member_info.is_voter {
                 *learner_group_counts.entry(node).or_default() += 1;
@@ -168,11 +163,9 @@ impl Members {
         if self.excludes(node) {
             return Some("no member: stop it".to_owned());
         }
-        let [learner_group_count, inactive_voter_group_count] = [
-            &self.learner_group_counts,
-            &self.inactive_voter_group_counts,
-        ]
-        .map(|group_counts| group_counts.get(&node).copied().unwrap_or_default());
+        let [learner_group_count, inactive_voter_group_count] =
+            [&self.learner_group_counts, &self.inactive_voter_group_counts]
+                .map(|group_counts| group_counts.get(&node).copied().unwrap_or_default());
         let scope = match self.group_count {
             1 => String::new(),
             group_count => format!(
@@ -183,9 +176,7 @@ impl Members {
         match (learner_group_count, inactive_voter_group_count) {
             (0, 0) => None,
             (_, 0) => Some(format!("does not vote{scope}: members --promote {node}")),
-            _ => Some(format!(
-                "does not vote{scope}: stop it, and repeat node --rejoin"
-            )),
+            _ => Some(format!("does not vote{scope}: stop it, and repeat node --rejoin")),
         }
     }
 }
@@ -194,10 +185,8 @@ async fn fetch_members(client: &Client, statuses: &Responses) -> Members {
     let mut groups = BTreeMap::<GroupId, GroupHosts>::new();
     for (node, response) in statuses {
         for group_status in response.iter().flat_map(|status| status.typed.groups()) {
-            let (hosts, reported_leader) = (
-                groups.entry(GroupId(group_status.group)).or_default(),
-                group_status.leader,
-            );
+            let (hosts, reported_leader) =
+                (groups.entry(GroupId(group_status.group)).or_default(), group_status.leader);
             hosts.leader = hosts.leader.or(reported_leader.map(NodeId));
             if group_status.state == "running" {
                 hosts.replica_nodes.push(*node);
@@ -216,9 +205,7 @@ async fn fetch_members(client: &Client, statuses: &Responses) -> Members {
         let mut requests = JoinSet::new();
         for (group, mut hosts) in groups {
             let is_down = |node: &NodeId| matches!(statuses.get(node), Some(Err(_)));
-            hosts.leader = hosts
-                .leader
-                .filter(|reported_leader| !is_down(reported_leader));
+            hosts.leader = hosts.leader.filter(|reported_leader| !is_down(reported_leader));
             let group_client = client.group(group);
             requests.spawn(async move { hosts.fetch_membership(&group_client).await });
         }
@@ -281,9 +268,9 @@ fn leaderless_problem<'a>(statuses: impl Iterator<Item = &'a NodeStatus>) -> Opt
     match (leaderless_count, has_leader.len()) {
         (0, _) => None,
         (_, 1) => Some("no node leads".to_owned()),
-        (leaderless_count, group_count) => Some(format!(
-            "no node leads {leaderless_count} of {group_count} groups"
-        )),
+        (leaderless_count, group_count) => {
+            Some(format!("no node leads {leaderless_count} of {group_count} groups"))
+        }
     }
 }
 
@@ -307,10 +294,7 @@ fn table_row(status: &NodeStatus, problem: Option<String>) -> [String; 9] {
     };
     // A node with several groups has a role in each.
     if let Some(host) = &status.host {
-        let led_groups = host
-            .groups
-            .iter()
-            .filter(|group| group.leader == Some(status.node));
+        let led_groups = host.groups.iter().filter(|group| group.leader == Some(status.node));
         role = format!("leads {} of {}", led_groups.count(), host.groups.len());
     }
     let certificate_validity = match status.certificate_expires_seconds {
@@ -378,15 +362,9 @@ mod tests {
             replica_status(json!({ "log": log_field("follower", &[]), "disk_full": true }));
         let row = table_row(&follower, Some(problem));
         assert!(row[8].starts_with("disk full; does not vote"), "{row:?}");
+        assert_eq!(votes_field(&follower, single_group.is_voter(NodeId(4))), Some(false));
         assert_eq!(
-            votes_field(&follower, single_group.is_voter(NodeId(4))),
-            Some(false)
-        );
-        assert_eq!(
-            (
-                single_group.problem(NodeId(1)),
-                single_group.is_voter(NodeId(1))
-            ),
+            (single_group.problem(NodeId(1)), single_group.is_voter(NodeId(1))),
             (None, Some(true))
         );
         assert_eq!(
@@ -397,17 +375,11 @@ mod tests {
         assert_eq!(votes_field(&host_status(&[]), Some(true)), Some(true));
 
         let two_groups = Members::of(
-            vec![
-                membership_with(&with_node_4),
-                membership_with(&without_node_4),
-            ],
+            vec![membership_with(&with_node_4), membership_with(&without_node_4)],
             true,
         );
         let problem = two_groups.problem(NodeId(4)).unwrap_or_default();
-        assert!(
-            problem.starts_with("does not vote in 1 of 2 groups"),
-            "{problem}"
-        );
+        assert!(problem.starts_with("does not vote in 1 of 2 groups"), "{problem}");
         assert_eq!(Members::of(vec![], false).is_voter(NodeId(4)), None);
 
         // `--rejoin` was interrupted before the second group, which still lists the lost disk.
@@ -418,10 +390,7 @@ mod tests {
         second_group.left_out.extend([NodeId(2)]);
         let with_rejoining_node = Members::of(vec![first_group, second_group], true);
         let problem = with_rejoining_node.problem(NodeId(2)).unwrap_or_default();
-        assert!(
-            problem.contains("in 2 of 2 groups") && problem.contains("--rejoin"),
-            "{problem}"
-        );
+        assert!(problem.contains("in 2 of 2 groups") && problem.contains("--rejoin"), "{problem}");
         assert_eq!(with_rejoining_node.is_voter(NodeId(2)), Some(false));
     }
 
@@ -436,10 +405,7 @@ mod tests {
             problem_for(&[status_with_leader(None), status_with_leader(None)]),
             "no node leads"
         );
-        assert_eq!(
-            problem_for(&[status_with_leader(None), status_with_leader(Some(2))]),
-            ""
-        );
+        assert_eq!(problem_for(&[status_with_leader(None), status_with_leader(Some(2))]), "");
         assert_eq!(
             problem_for(&[replica_status(json!({ "log": null, "leader": null }))]),
             "",

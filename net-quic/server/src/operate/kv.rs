@@ -73,9 +73,7 @@ async fn execute_on_log(
         None => {
             // Read without a session, which nodes with full disks cannot open.
             let read_future = client.read(kv::encode(&Operation::Get { key }), REQUEST_TIMEOUT);
-            read_future
-                .await
-                .map_err(|error| operator_error(error, false))?
+            read_future.await.map_err(|error| operator_error(error, false))?
         }
     };
     match Outcome::decode(result).map_err(refused)? {
@@ -94,9 +92,7 @@ async fn execute_on_shards(
 ) -> anyhow::Result<KvResult> {
     let is_write = value.is_some();
     let operation = match value {
-        Some(value) => store::Operation::Transact {
-            steps: vec![Step::Put { key, value }],
-        },
+        Some(value) => store::Operation::Transact { steps: vec![Step::Put { key, value }] },
         None => store::Operation::Read { keys: vec![key] },
     };
     let result = call(client, kv::encode(&operation), is_write).await?;
@@ -156,10 +152,9 @@ mod tests {
             |error, may_have_written| operator_error(error, may_have_written).to_string();
         assert!(message_for(SessionError::Unknown, true).contains("may have been written"));
         let no_leader_error = SessionError::Refused(Refusal::NotLeader(None));
-        for message in [
-            message_for(SessionError::Unknown, false),
-            message_for(no_leader_error, true),
-        ] {
+        for message in
+            [message_for(SessionError::Unknown, false), message_for(no_leader_error, true)]
+        {
             assert!(message.starts_with("no response in time: `inspect`"));
         }
     }
@@ -167,10 +162,8 @@ mod tests {
     /// One of three nodes is running, and the last node that the client tried is down.
     #[test]
     fn one_unreachable_node_is_not_reported_as_a_cluster_outage() {
-        let unreachable_error = CallError::Unreachable {
-            node: NodeId(3),
-            reason: "no connection in time".to_owned(),
-        };
+        let unreachable_error =
+            CallError::Unreachable { node: NodeId(3), reason: "no connection in time".to_owned() };
         let message =
             operator_error(SessionError::Unreachable(unreachable_error), false).to_string();
         assert!(message.starts_with("node 3 cannot be reached"), "{message}");

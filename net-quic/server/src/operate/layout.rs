@@ -28,14 +28,10 @@ pub(crate) fn init<R: Registry>(flags: &InitFlags) -> anyhow::Result<u8> {
     let (dir, hosts) = (&flags.directory, &flags.at.at);
     let algorithm = names::known(&flags.algorithm, &R::names()).ok_or_else(|| {
         let (requested_name, known_names) = (&flags.algorithm, R::names().join(", "));
-        refusal(format!(
-            "algorithm `{requested_name}` is not one of {known_names}"
-        ))
+        refusal(format!("algorithm `{requested_name}` is not one of {known_names}"))
     })?;
     if flags.shards.is_some() && algorithm != SHARDED {
-        return Err(refusal(format!(
-            "--shards is for {SHARDED}; {algorithm} has none"
-        )));
+        return Err(refusal(format!("--shards is for {SHARDED}; {algorithm} has none")));
     }
     let addresses = socket_addresses(hosts)?;
     if dir.exists() {
@@ -86,16 +82,11 @@ pub(super) fn socket_addresses(hosts: &[HostAddress]) -> anyhow::Result<Vec<Sock
         )));
     }
     let mut seen_hosts = BTreeSet::new();
-    if let Some(duplicate) = hosts
-        .iter()
-        .find(|host| !seen_hosts.insert(host.to_string()))
-    {
+    if let Some(duplicate) = hosts.iter().find(|host| !seen_hosts.insert(host.to_string())) {
         return Err(refusal(format!("--at names {duplicate} twice")));
     }
     let unresolved_address = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-    let addresses = hosts
-        .iter()
-        .map(|host| host.socket().unwrap_or(unresolved_address));
+    let addresses = hosts.iter().map(|host| host.socket().unwrap_or(unresolved_address));
     Ok(addresses.collect())
 }
 
@@ -196,11 +187,7 @@ fn show_start_commands(dir: &Path, hosts: &[HostAddress]) {
     for node in 1..=hosts.len() {
         let config_path = dir.join(format!("node-{node}.toml"));
         let config_path = config_path.display().to_string();
-        crate::output::showln!(
-            "  {} node --config {}",
-            program::name(),
-            quoted(&config_path)
-        );
+        crate::output::showln!("  {} node --config {}", program::name(), quoted(&config_path));
     }
 }
 

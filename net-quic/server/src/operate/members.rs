@@ -72,20 +72,13 @@ pub(crate) fn members(flags: &MembersFlags) -> anyhow::Result<u8> {
             let log_position = describe_position(result.map_err(refused)?);
             clear_marker(NodeId(node));
             // With `--group`, the node may still have replicas of other groups.
-            let next_step = if flags.group.is_none() {
-                ": stop it"
-            } else {
-                ""
-            };
+            let next_step = if flags.group.is_none() { ": stop it" } else { "" };
             format!("node {node} is gone {log_position}{next_step}")
         } else if let (Some(moved_node), Some((config, reach))) = (&action.moved, &config_and_reach)
         {
             let result = change_address(&client, &groups, reach, config, moved_node).await;
             let log_position = describe_position(result.map_err(refused)?);
-            format!(
-                "node {} is at {} {log_position}",
-                moved_node.node, moved_node.to
-            )
+            format!("node {} is at {} {log_position}", moved_node.node, moved_node.to)
         } else {
             let transfer_result =
                 transfer_leadership(&client, groups[0], action.lead.map(NodeId), CHANGE_TIMEOUT)
@@ -172,10 +165,7 @@ fn describe_catch_up<'a>(statuses: impl Iterator<Item = &'a NodeStatus>, node: N
     let Some((leader, log)) = replicas.find(|(_, log)| log.is_leader()) else {
         return "waiting for a leader".to_owned();
     };
-    let mut transfers = leader
-        .snapshots
-        .iter()
-        .flat_map(|snapshots| &snapshots.sending);
+    let mut transfers = leader.snapshots.iter().flat_map(|snapshots| &snapshots.sending);
     if let Some(transfer) = transfers.find(|transfer| transfer.peer == node.0) {
         let (sent_bytes, snapshot_bytes) = (transfer.bytes, transfer.size);
         return format!(
@@ -197,10 +187,7 @@ async fn change_address(
     groups: &[GroupId],
     reach: &Reach,
     config: &Config,
-    MovedNode {
-        node,
-        to: new_address,
-    }: &MovedNode,
+    MovedNode { node, to: new_address }: &MovedNode,
 ) -> anyhow::Result<Index> {
     // The log has no address for an initial member. An added node may be listed in the file too,
     // once all initial members have been replaced.
@@ -225,9 +212,7 @@ async fn change_address(
             let memberships = newcomer::fetch_memberships(client, groups).await?;
             let mut occupants = newcomer::members_at_address(new_address, config, &memberships);
             if let Some((other_node, _)) = occupants.find(|(other_node, _)| *other_node != node) {
-                return Err(refusal(format!(
-                    "node {other_node} has the address {new_address}"
-                )));
+                return Err(refusal(format!("node {other_node} has the address {new_address}")));
             }
             crate::output::eshowln!(
                 "problem: node {node} does not respond at {new_address} yet, and clients need it there: \
@@ -242,9 +227,8 @@ async fn change_address(
 async fn has_logged_address(client: &Client, groups: &[GroupId], node: NodeId) -> bool {
     // A protocol with fixed members reports none.
     let memberships = client.memberships(groups).await.unwrap_or_default();
-    let mut member_infos = memberships
-        .iter()
-        .filter_map(|membership| membership.members.get(&node));
+    let mut member_infos =
+        memberships.iter().filter_map(|membership| membership.members.get(&node));
     member_infos.any(|member_info| member_info.address.is_some())
 }
 
@@ -279,13 +263,7 @@ mod tests {
         let report = |node| describe_catch_up(statuses.iter(), NodeId(node));
         assert_eq!(report(2), "node 2 has 7 of 90 entries");
         assert_eq!(report(3), "node 3 does not respond to the leader");
-        assert_eq!(
-            report(4),
-            "node 4 has received 10 of 50 bytes of a snapshot"
-        );
-        assert_eq!(
-            describe_catch_up(statuses[..1].iter(), NodeId(2)),
-            "waiting for a leader"
-        );
+        assert_eq!(report(4), "node 4 has received 10 of 50 bytes of a snapshot");
+        assert_eq!(describe_catch_up(statuses[..1].iter(), NodeId(2)), "waiting for a leader");
     }
 }

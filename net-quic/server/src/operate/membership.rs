@@ -85,9 +85,7 @@ fn missing_leader_reason(responses: &[StatusResult]) -> String {
         () => "no node leads: `inspect` shows which are down",
     };
     // Include the error: all nodes may be rejecting the operator's certificate.
-    let mut errors = responses
-        .iter()
-        .filter_map(|response| response.as_ref().err());
+    let mut errors = responses.iter().filter_map(|response| response.as_ref().err());
     match errors.find(|error| !matches!(error, CallError::Timeout)) {
         Some(error) if responses.iter().all(Result::is_err) => format!("{reason} ({error})"),
         _ => reason.to_owned(),
@@ -140,10 +138,7 @@ pub(crate) mod tests {
         let timed_out = || Err(CallError::Timeout);
         let status_with_leader =
             |leader: Option<u16>| Ok(replica_status(json!({ "leader": leader })));
-        assert_eq!(
-            missing_leader_reason(&[timed_out(), timed_out()]),
-            "no node answers"
-        );
+        assert_eq!(missing_leader_reason(&[timed_out(), timed_out()]), "no node answers");
         assert!(
             missing_leader_reason(&[timed_out(), status_with_leader(None)])
                 .starts_with("no node leads")

@@ -57,15 +57,10 @@ pub async fn add(
             ))
         })?;
         let is_voter_in = |membership: &Membership| {
-            membership
-                .members
-                .get(node_id)
-                .is_some_and(|member_info| member_info.is_voter)
+            membership.members.get(node_id).is_some_and(|member_info| member_info.is_voter)
         };
         if memberships.iter().all(is_voter_in) {
-            return Ok(format!(
-                "node {node_id} has the address {host}, and votes already"
-            ));
+            return Ok(format!("node {node_id} has the address {host}, and votes already"));
         }
         let change = Change::Add(member_at(*node_id, disk, host));
         let add_result = change_groups(client, groups, &change, timeout).await;
@@ -75,9 +70,7 @@ pub async fn add(
     }
     // Pick an ID above all members, since lower ones may belong to removed nodes. Existing files
     // rule out further IDs.
-    let member_ids = memberships
-        .iter()
-        .flat_map(|membership| membership.members.keys());
+    let member_ids = memberships.iter().flat_map(|membership| membership.members.keys());
     let highest_id = client.nodes().chain(member_ids.copied()).max();
     let candidate_ids = highest_id.unwrap_or_default().0.saturating_add(1)..=u16::MAX;
     let mut candidates = candidate_ids.map(|node_id| NewNode::new(NodeId(node_id), directory));
@@ -86,9 +79,7 @@ pub async fn add(
         let is_free = !candidate.config_path.exists() && !candidate.data_dir.exists();
         is_free || candidate.resumable_disk(&current_attempt_key).is_some()
     };
-    let new_node = candidates
-        .find(is_usable)
-        .context("no unused node ID is left")?;
+    let new_node = candidates.find(is_usable).context("no unused node ID is left")?;
     let disk = match new_node.resumable_disk(&current_attempt_key) {
         Some(disk) => disk,
         None => {
@@ -160,9 +151,7 @@ pub(super) fn members_at_address<'a>(
     memberships: &'a [Membership],
 ) -> impl Iterator<Item = (&'a NodeId, &'a MemberInfo)> {
     let listed_addresses = config.listed();
-    let members = memberships
-        .iter()
-        .flat_map(|membership| &membership.members);
+    let members = memberships.iter().flat_map(|membership| &membership.members);
     members.filter(move |(node, member_info)| {
         listed_addresses.get(*node).or(member_info.address.as_ref()) == Some(host)
     })
@@ -265,9 +254,7 @@ impl NewNode {
 
     /// Removes the files. The node was never a member, so they hold no promises.
     fn remove_files(&self) {
-        let Files {
-            certificate, key, ..
-        } = &self.files;
+        let Files { certificate, key, .. } = &self.files;
         for file in [certificate, key, &self.config_path, &self.marker_path] {
             let _ = fs::remove_file(file);
         }
@@ -322,11 +309,7 @@ fn render_config(
         let _ = writeln!(text, "election_timeout = \"{}\"", String::from(timeout));
     }
     if !config.options.is_empty() {
-        let _ = writeln!(
-            text,
-            "options = {}",
-            toml::Value::from(config.options.clone())
-        );
+        let _ = writeln!(text, "options = {}", toml::Value::from(config.options.clone()));
     }
     let _ = write!(
         text,
@@ -342,11 +325,7 @@ fn render_config(
         let _ = writeln!(text, "revoked = {file}");
     }
     for peer in &config.peers {
-        let _ = write!(
-            text,
-            "\n[[peer]]\nnode = {}\naddress = \"{}\"\n",
-            peer.node, peer.address
-        );
+        let _ = write!(text, "\n[[peer]]\nnode = {}\naddress = \"{}\"\n", peer.node, peer.address);
     }
     text
 }
@@ -395,9 +374,7 @@ mod tests {
 
         create_files().expect("nothing is in its way");
         let read_files = || {
-            let Files {
-                certificate, key, ..
-            } = &new_node.files;
+            let Files { certificate, key, .. } = &new_node.files;
             let identity_file = new_node.data_dir.join("identity");
             [certificate, key, &new_node.config_path, &identity_file]
                 .map(|file| fs::read(file).ok())
@@ -418,11 +395,8 @@ mod tests {
         ClusterDir::open_or_create(&directory, &[initial_address]).expect("it is new");
         let authority = ClusterCa::load(&directory).expect("it was made");
         let [host, other_host] = ["db4:4700", "db5:4700"].map(|host| host.parse().expect("a name"));
-        let memberships_at = |index: u64| {
-            [membership(
-                json!({ "index": index, "voters": [{ "node": 1 }] }),
-            )]
-        };
+        let memberships_at =
+            |index: u64| [membership(json!({ "index": index, "voters": [{ "node": 1 }] }))];
         let first_attempt_key = attempt_key(&host, &memberships_at(7));
         let new_node = NewNode::new(NodeId(4), &directory);
         assert_eq!(new_node.resumable_disk(&first_attempt_key), None);
@@ -432,11 +406,7 @@ mod tests {
         let resumable_disk_for =
             |host, index| new_node.resumable_disk(&attempt_key(host, &memberships_at(index)));
         assert_eq!(resumable_disk_for(&host, 7), Some(disk));
-        assert_eq!(
-            resumable_disk_for(&other_host, 7),
-            None,
-            "another command makes it"
-        );
+        assert_eq!(resumable_disk_for(&other_host, 7), None, "another command makes it");
         // The node may have been added, voted on another machine, and been removed.
         assert_eq!(resumable_disk_for(&host, 9), None);
         clear_attempt_marker(&new_node.config_path, NodeId(4));
@@ -459,10 +429,7 @@ mod tests {
         };
         assert_eq!(node_at("10.0.0.1:1"), Some(1));
         assert_eq!(node_at("10.0.0.2:1"), None);
-        assert_eq!(
-            (node_at("10.0.0.3:1"), node_at("10.0.0.3:2")),
-            (None, Some(3))
-        );
+        assert_eq!((node_at("10.0.0.3:1"), node_at("10.0.0.3:2")), (None, Some(3)));
         assert_eq!(node_at("10.0.0.4:1"), Some(4));
     }
 }

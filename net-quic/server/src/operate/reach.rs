@@ -102,15 +102,13 @@ pub(super) fn select_group(
     match requested_group.map(GroupId) {
         None if group_count == 1 => Ok(GroupId::default()),
         Some(requested_group)
-            if config
-                .group_ids()
-                .any(|configured_group| configured_group == requested_group) =>
+            if config.group_ids().any(|configured_group| configured_group == requested_group) =>
         {
             Ok(requested_group)
         }
-        _ if group_count == 1 => Err(refusal(
-            "--group is for nodes with several groups; these have one",
-        )),
+        _ if group_count == 1 => {
+            Err(refusal("--group is for nodes with several groups; these have one"))
+        }
         _ => Err(refusal(format!(
             "the nodes have groups 1 to {group_count}: name one, such as --group 1"
         ))),
@@ -175,10 +173,8 @@ mod tests {
         let addresses = ["db1:1", "4=db4:1", "db2:1"].map(|text| text.parse::<NodeAt>());
         let addresses: Result<Vec<_>, _> = addresses.into_iter().collect();
         let hosts = hosts_by_id(&addresses.expect("they can be reached"));
-        let hosts: Vec<_> = hosts
-            .iter()
-            .map(|(node, address)| format!("{node} {address}"))
-            .collect();
+        let hosts: Vec<_> =
+            hosts.iter().map(|(node, address)| format!("{node} {address}")).collect();
         assert_eq!(hosts, ["1 db1:1", "2 db2:1", "4 db4:1"]);
     }
 

@@ -73,13 +73,8 @@ pub(crate) fn recover<R: Registry>(flags: &RecoverFlags) -> anyhow::Result<u8> {
 fn stored_protocol(dirs: &[PathBuf]) -> anyhow::Result<Option<String>> {
     for dir in dirs {
         // A host names the protocol in each group's directory.
-        let group_dirs = fs::read_dir(dir.join("groups"))
-            .into_iter()
-            .flatten()
-            .flatten();
-        let group_dirs = group_dirs
-            .map(|entry| entry.path())
-            .filter(|path| path.is_dir());
+        let group_dirs = fs::read_dir(dir.join("groups")).into_iter().flatten().flatten();
+        let group_dirs = group_dirs.map(|entry| entry.path()).filter(|path| path.is_dir());
         for group_dir in iter::once(dir.clone()).chain(group_dirs) {
             let bootstrap_record = match Founding::read(&RealFileSystem, &group_dir) {
                 Err(error) if is_corruption(&error) => None,
@@ -109,10 +104,7 @@ struct RecoverVisitor<'a> {
 
 impl Visitor for RecoverVisitor<'_> {
     fn visit<A: Runnable>(&mut self) {
-        let is_selected = self
-            .stored_algorithm
-            .as_ref()
-            .is_none_or(|name| name == A::NAME);
+        let is_selected = self.stored_algorithm.as_ref().is_none_or(|name| name == A::NAME);
         if self.result.is_some() || !is_selected || A::CONTRACT != Contract::ReplicatedLog {
             return;
         }
@@ -132,26 +124,24 @@ impl Visitor for RecoverVisitor<'_> {
         if matches!(scan, Err(RecoveryError::Records { .. })) && self.stored_algorithm.is_none() {
             return;
         }
-        let create_result = scan
-            .map_err(unreadable_directory_error)
-            .and_then(|scan| match scan {
-                Survivors::Single(scan) => {
-                    report_damage(&scan, flags.destination.is_some())?;
-                    report_survivors(&scan.survivors)?;
-                    create_if_requested::<A>(
-                        flags,
-                        addresses,
-                        vec![GroupId::default()],
-                        Source::Survivors(&scan.survivors),
-                    )
-                }
-                Survivors::Hosts(scan) => create_if_requested::<A>(
+        let create_result = scan.map_err(unreadable_directory_error).and_then(|scan| match scan {
+            Survivors::Single(scan) => {
+                report_damage(&scan, flags.destination.is_some())?;
+                report_survivors(&scan.survivors)?;
+                create_if_requested::<A>(
                     flags,
                     addresses,
-                    scan.report()?,
-                    Source::Hosts(&scan.hosts),
-                ),
-            });
+                    vec![GroupId::default()],
+                    Source::Survivors(&scan.survivors),
+                )
+            }
+            Survivors::Hosts(scan) => create_if_requested::<A>(
+                flags,
+                addresses,
+                scan.report()?,
+                Source::Hosts(&scan.hosts),
+            ),
+        });
         self.result = Some((A::NAME, create_result));
     }
 }
@@ -258,11 +248,7 @@ pub(super) fn is_corruption(error: &OpenError) -> bool {
     use OpenError::{Damaged, Io, MissingSegment, OlderCopy};
     match error {
         Damaged(_) | MissingSegment { .. } | OlderCopy { .. } => true,
-        Io {
-            operation: "read",
-            source,
-            ..
-        } => source.kind() != ErrorKind::PermissionDenied,
+        Io { operation: "read", source, .. } => source.kind() != ErrorKind::PermissionDenied,
         _ => false,
     }
 }
@@ -306,9 +292,8 @@ fn report_damage(scan: &SurvivorScan, will_create: bool) -> anyhow::Result<()> {
 
 /// Prints the entries that survive and those that may be lost.
 fn report_survivors(survivors: &[Survivor]) -> anyhow::Result<()> {
-    if let Some(foreign_survivor) = survivors
-        .iter()
-        .find(|survivor| survivor.cluster() != survivors[0].cluster())
+    if let Some(foreign_survivor) =
+        survivors.iter().find(|survivor| survivor.cluster() != survivors[0].cluster())
     {
         let dirs = [survivors[0].dir(), foreign_survivor.dir()].map(Path::to_owned);
         return Err(refused(RecoveryError::DifferentClusters(dirs)));
@@ -387,19 +372,11 @@ mod tests {
         let empty_dir = tempfile::tempdir().expect("a temporary directory");
         let dir = empty_dir.path().join("missing");
         let typo_message = message_for(OpenError::NotFormatted { dir });
-        assert!(
-            typo_message.starts_with("there is no directory"),
-            "{typo_message}"
-        );
+        assert!(typo_message.starts_with("there is no directory"), "{typo_message}");
         let dir = empty_dir.path().to_owned();
         assert!(message_for(OpenError::NotFormatted { dir }).ends_with("holds no log"));
-        let missing_segment_message = message_for(OpenError::MissingSegment {
-            file: "1.wal".into(),
-            why: "it was sealed",
-        });
-        assert!(
-            missing_segment_message.ends_with("put it back"),
-            "{missing_segment_message}"
-        );
+        let missing_segment_message =
+            message_for(OpenError::MissingSegment { file: "1.wal".into(), why: "it was sealed" });
+        assert!(missing_segment_message.ends_with("put it back"), "{missing_segment_message}");
     }
 }

@@ -15,10 +15,7 @@ use std::{
 
 /// Whether a data directory has, or once had, a group other than group 0.
 pub(super) fn has_groups(dir: &Path) -> bool {
-    let mut entries = fs::read_dir(dir.join("groups"))
-        .into_iter()
-        .flatten()
-        .flatten();
+    let mut entries = fs::read_dir(dir.join("groups")).into_iter().flatten().flatten();
     entries.any(|entry| entry.file_name().to_string_lossy().parse::<u32>().is_ok())
 }
 
@@ -48,8 +45,7 @@ pub(super) fn scan_hosts<A: Runnable>(dirs: &[PathBuf]) -> Result<HostScan, Reco
                 let describe_damage = |reason: &String| {
                     format!("{display_path} counts only where it is intact: {reason}")
                 };
-                scan.damage_lines
-                    .extend(host.damage().iter().map(describe_damage));
+                scan.damage_lines.extend(host.damage().iter().map(describe_damage));
                 scan.hosts.push(host);
             }
             Err(RecoveryError::Log(error)) if is_corruption(&error) => {

@@ -19,17 +19,9 @@ pub(super) fn recover(
     for warning in survivors.warnings() {
         showln!("{}", filter_rejoin_advice(warning.clone(), false));
     }
-    let quorum_size = survivors
-        .quorum()
-        .map_or("unknown".to_owned(), |size| size.to_string());
-    showln!(
-        "intact nodes: {}; phase 1 quorum: {quorum_size}",
-        survivors.intact_node_count()
-    );
-    showln!(
-        "kept: the newest value of each of {} keys",
-        survivors.key_count()
-    );
+    let quorum_size = survivors.quorum().map_or("unknown".to_owned(), |size| size.to_string());
+    showln!("intact nodes: {}; phase 1 quorum: {quorum_size}", survivors.intact_node_count());
+    showln!("kept: the newest value of each of {} keys", survivors.key_count());
     if survivors.is_quorum() {
         showln!("no acknowledged write is lost, if these are the nodes' latest directories");
     } else {

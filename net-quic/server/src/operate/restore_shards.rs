@@ -16,18 +16,10 @@ pub(super) fn restore(backup: &ShardBackup, nodes: &Nodes) -> anyhow::Result<u8>
         // Show progress only after the first keys, so that a rejected restore prints a single line.
         let mut progress = None;
         let start_progress = || Progress::new("restore", backup.keys(), "keys");
-        let on_progress = |key_count| {
-            progress
-                .get_or_insert_with(start_progress)
-                .at(key_count, "")
-        };
+        let on_progress = |key_count| progress.get_or_insert_with(start_progress).at(key_count, "");
         let restore_result = client.restore_shards(backup, on_progress).await;
         if let Some(progress) = progress {
-            progress.end(if restore_result.is_ok() {
-                "done"
-            } else {
-                "failed"
-            });
+            progress.end(if restore_result.is_ok() { "done" } else { "failed" });
         }
         restore_result.map_err(refused)?;
         let (key_count, file) = (backup.keys(), backup.file().display());

@@ -78,7 +78,5 @@ pub(super) fn check_transactions<R: Registry>(status: &NodeStatus) -> Result<(),
         // A service's own protocol, such as one with a replicated coordinator.
         None => return Ok(()),
     };
-    Err(format!(
-        "{reason}: `transactions` is for twophase and threephase without shards"
-    ))
+    Err(format!("{reason}: `transactions` is for twophase and threephase without shards"))
 }

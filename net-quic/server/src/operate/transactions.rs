@@ -32,9 +32,7 @@ pub(crate) fn transactions<R: Registry>(flags: &TransactionsFlags) -> anyhow::Re
         let client = reach::service_client(&flags.cluster, &flags.at)?;
         match (&flags.settle, flags.node) {
             (Some(settlement), Some(node)) => {
-                check_algorithm::<R>(&client, NodeId(node))
-                    .await
-                    .map_err(refused)?;
+                check_algorithm::<R>(&client, NodeId(node)).await.map_err(refused)?;
                 settle(&client, NodeId(node), settlement, flags.coordinator_lost).await
             }
             _ => show_listings(&list_in_doubt::<R>(&client).await, flags.json),
@@ -82,11 +80,7 @@ fn show_listings(listings: &BTreeMap<NodeId, InDoubtListing>, is_json: bool) -> 
         };
         for (transaction, deciders) in listing {
             is_healthy &= !deciders.is_empty();
-            table.add_row([
-                node.to_string(),
-                transaction.to_string(),
-                describe_deciders(deciders),
-            ]);
+            table.add_row([node.to_string(), transaction.to_string(), describe_deciders(deciders)]);
         }
         let listing = listing.iter().map(|(transaction, deciders)| {
             let deciders: Vec<_> = deciders.iter().map(|node| node.0).collect();
@@ -142,10 +136,7 @@ async fn settle(
     settlement: &Settlement,
     is_coordinator_lost: bool,
 ) -> anyhow::Result<u8> {
-    let Settlement {
-        transaction,
-        outcome,
-    } = *settlement;
+    let Settlement { transaction, outcome } = *settlement;
     let transaction_client = client.transactions(transaction.coordinator);
     let transaction_client = transaction_client.with_timeout(REQUEST_TIMEOUT);
     let known_deciders = fetch_deciders(&transaction_client, node, transaction).await;
@@ -250,21 +241,14 @@ mod tests {
 
     #[test]
     fn a_transaction_is_a_problem_only_if_it_needs_an_operator() {
-        let transaction = Transaction {
-            coordinator: NodeId(1),
-            boot: Boot(1),
-            sequence: 7,
-        };
+        let transaction = Transaction { coordinator: NodeId(1), boot: Boot(1), sequence: 7 };
         let exit_status = |node_2_listing: InDoubtListing, node_3_listing: InDoubtListing| {
             let listings = [(NodeId(2), node_2_listing), (NodeId(3), node_3_listing)];
             show_listings(&BTreeMap::from(listings), false).ok()
         };
         let empty_listing = || Ok(Vec::new());
         let waits_for = |deciders: &[NodeId]| Ok(vec![(transaction, deciders.to_vec())]);
-        assert_eq!(
-            exit_status(empty_listing(), waits_for(&[NodeId(1)])),
-            Some(DONE)
-        );
+        assert_eq!(exit_status(empty_listing(), waits_for(&[NodeId(1)])), Some(DONE));
         assert_eq!(exit_status(empty_listing(), waits_for(&[])), Some(FAILED));
         let timed_out = || Err(CallError::Timeout);
         assert_eq!(exit_status(empty_listing(), timed_out()), Some(FAILED));
@@ -275,10 +259,7 @@ mod tests {
     fn a_decision_against_the_known_outcome_is_rejected_with_that_outcome() {
         let settlement = "3:1:7=abort".parse::<Settlement>().expect("it is one");
         let message = conflicting_outcome_message(settlement.transaction, Outcome::Commit);
-        assert!(
-            message.starts_with("node 3 has committed 3:1:7"),
-            "{message}"
-        );
+        assert!(message.starts_with("node 3 has committed 3:1:7"), "{message}");
         assert!(message.ends_with("--settle 3:1:7=commit"), "{message}");
     }
 
@@ -290,34 +271,18 @@ mod tests {
         let deciders = [NodeId(1), NodeId(3)];
         let message = reason_not_to_settle(&settlement, &Ok(None), &deciders, false);
         let message = message.expect("it ends by itself");
-        assert!(
-            message.starts_with("node 1 has no record of 1:1:7"),
-            "{message}"
-        );
-        assert_eq!(
-            reason_not_to_settle(&settlement, &Ok(None), &deciders, true),
-            None
-        );
-        assert_eq!(
-            reason_not_to_settle(&settlement, &Ok(None), &[], false),
-            None
-        );
+        assert!(message.starts_with("node 1 has no record of 1:1:7"), "{message}");
+        assert_eq!(reason_not_to_settle(&settlement, &Ok(None), &deciders, true), None);
+        assert_eq!(reason_not_to_settle(&settlement, &Ok(None), &[], false), None);
     }
 
     /// The pseudo ID of a replicated coordinator is not a node that an operator could start.
     #[test]
     fn messages_name_a_replicated_coordinator_without_its_pseudo_id() {
-        let transaction = Transaction {
-            coordinator: HOSTED,
-            boot: Boot(1),
-            sequence: 7,
-        };
+        let transaction = Transaction { coordinator: HOSTED, boot: Boot(1), sequence: 7 };
         let description = describe_deciders(&[HOSTED, NodeId(3)]);
         assert_eq!(description, "the replicated coordinator or node 3");
         let message = unknown_outcome_message(transaction, &CallError::Timeout);
-        assert!(
-            message.contains("start nodes until a majority runs"),
-            "{message}"
-        );
+        assert!(message.contains("start nodes until a majority runs"), "{message}");
     }
 }

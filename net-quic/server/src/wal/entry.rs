@@ -50,9 +50,9 @@ pub(super) fn run<R: Registry>(dir: &Path, group: Option<u32>, index: u64) -> an
             crate::output::show!("{text}");
             Ok(DONE)
         }
-        None if !search.is_replicated_log => Err(refusal(format!(
-            "{dir} is not the replicated log of a known algorithm"
-        ))),
+        None if !search.is_replicated_log => {
+            Err(refusal(format!("{dir} is not the replicated log of a known algorithm")))
+        }
         None => Err(refusal(format!(
             "{dir} has no entry {index}: it was compacted into a snapshot, removed by a later \
              leader, or never received"
@@ -76,10 +76,9 @@ fn select_group(
         ))),
         (None, first_group) => Ok(first_group.copied().unwrap_or_default()),
         (Some(requested_group), _) if groups.contains(&requested_group) => Ok(requested_group),
-        (Some(requested_group), _) => Err(refusal(format!(
-            "{dir} has no entry of group {}",
-            requested_group.0
-        ))),
+        (Some(requested_group), _) => {
+            Err(refusal(format!("{dir} has no entry of group {}", requested_group.0)))
+        }
     }
 }
 
@@ -92,10 +91,8 @@ fn read_records(locations: &[RecordPlace]) -> std::io::Result<Vec<bytes::Bytes>>
             let contents = bytes::Bytes::from(fs::read(&location.file)?);
             file_contents.insert(location.file.clone(), contents);
         }
-        let (start_offset, end_offset) = (
-            location.offset as usize,
-            (location.offset + location.bytes) as usize,
-        );
+        let (start_offset, end_offset) =
+            (location.offset as usize, (location.offset + location.bytes) as usize);
         records.push(file_contents[&location.file].slice(start_offset..end_offset));
     }
     Ok(records)
@@ -148,16 +145,10 @@ fn find_raft_run(records: &[raft::Record], index: Index) -> Option<&Run> {
         match record {
             // An append truncates the log at its first index, even if the old log was longer.
             raft::Record::Append { run } => {
-                while log
-                    .pop_if(|(earlier_run, _)| earlier_run.first() >= run.first())
-                    .is_some()
-                {}
+                while log.pop_if(|(earlier_run, _)| earlier_run.first() >= run.first()).is_some() {}
                 // A gap before the run must be covered by a snapshot.
                 let previous_index = run.first().previous();
-                if previous_index
-                    > log
-                        .last()
-                        .map_or(snapshot_index, |(_, last_index)| *last_index)
+                if previous_index > log.last().map_or(snapshot_index, |(_, last_index)| *last_index)
                 {
                     snapshot_index = previous_index;
                 }
@@ -240,18 +231,14 @@ mod tests {
             coming: Vec::new(),
             size: 0,
         };
-        raft::Record::Snapshot {
-            manifest: Box::new(manifest),
-        }
+        raft::Record::Snapshot { manifest: Box::new(manifest) }
     }
 
     /// A partitioned leader has written entries 5 to 7. A later leader then sends a different entry
     /// 5, or a snapshot.
     #[test]
     fn an_entry_that_a_later_leader_has_removed_is_not_shown() {
-        let append = |term, indexes| raft::Record::Append {
-            run: run(term, indexes),
-        };
+        let append = |term, indexes| raft::Record::Append { run: run(term, indexes) };
         let epoch_at = |newer_record: &raft::Record, index| {
             let records = [append(1, 1..=4), append(2, 5..=7), newer_record.clone()];
             find_raft_run(&records, Index(index)).map(Run::epoch)

@@ -32,10 +32,7 @@ pub(crate) fn run<R: Registry>(flags: &WalFlags) -> anyhow::Result<u8> {
                 _ => FAILED,
             };
             let bootstrap_record = Founding::read(&RealFileSystem, &flags.directory);
-            let algorithm = bootstrap_record
-                .ok()
-                .flatten()
-                .and_then(|record| record.protocol);
+            let algorithm = bootstrap_record.ok().flatten().and_then(|record| record.protocol);
             let can_rejoin = !algorithm.is_some_and(|name| has_fixed_members::<R>(&name));
             let problem = filter_rejoin_advice(one_line(&problem.into()), can_rejoin);
             crate::output::eshowln!("problem: {problem}");
@@ -91,11 +88,7 @@ fn format_segment(segment: &SegmentReport) -> String {
         segment.bytes,
         segment.groups,
         segment.seals,
-        if segment.sealed {
-            "sealed"
-        } else {
-            "not sealed"
-        }
+        if segment.sealed { "sealed" } else { "not sealed" }
     );
     for (group, range) in &segment.records {
         let _ = writeln!(
@@ -105,18 +98,12 @@ fn format_segment(segment: &SegmentReport) -> String {
         );
     }
     for (group, first_needed_record) in &segment.released {
-        let _ = writeln!(
-            text,
-            "  group {group}: records before {first_needed_record} are not needed"
-        );
+        let _ =
+            writeln!(text, "  group {group}: records before {first_needed_record} are not needed");
     }
     if let Some(defect) = &segment.flaw {
         let label = if defect.sealed { "DAMAGE" } else { "torn" };
-        let _ = writeln!(
-            text,
-            "  {label} from byte {}: {}",
-            defect.offset, defect.what
-        );
+        let _ = writeln!(text, "  {label} from byte {}: {}", defect.offset, defect.what);
     }
     text
 }

@@ -92,11 +92,7 @@ pub(super) fn read_table(handle: &File, file: &Path) -> Result<Table, SnapshotEr
     let version = u32::from_le_bytes(prefix_array(&header[8..]));
     if version > VERSION {
         let (file, supported_version) = (file.to_owned(), VERSION);
-        return Err(SnapshotError::Version {
-            file,
-            found: version,
-            known: supported_version,
-        });
+        return Err(SnapshotError::Version { file, found: version, known: supported_version });
     }
     let mut table = Table::new();
     for row in rows_and_count.as_chunks::<{ ROW_BYTES as usize }>().0 {

@@ -24,10 +24,7 @@ impl Listing {
     /// `None` if the node is shutting down, and so describes neither a host nor a replica.
     fn from_status(status: &NodeStatus) -> Option<Self> {
         if let Some(host) = &status.host {
-            let groups = host
-                .groups
-                .iter()
-                .map(|hosted_group| GroupId(hosted_group.group));
+            let groups = host.groups.iter().map(|hosted_group| GroupId(hosted_group.group));
             return Some(Self::Groups(groups.collect()));
         }
         status.replica.as_ref().map(|_| match status.settings {
@@ -66,10 +63,7 @@ impl Client {
         unresponsive_nodes: &UnresponsiveNodes,
     ) -> Result<BTreeSet<GroupId>, BackupError> {
         let (mut groups, mut failed_nodes) = (options.required_groups.clone(), Vec::new());
-        for (node, listing) in self
-            .fetch_listings(options.patience.min(LEADER_TIMEOUT))
-            .await?
-        {
+        for (node, listing) in self.fetch_listings(options.patience.min(LEADER_TIMEOUT)).await? {
             unresponsive_nodes.record_result(node, &listing);
             match listing {
                 Ok(Listing::Groups(node_groups)) => groups.extend(node_groups),
@@ -93,11 +87,8 @@ impl Client {
         let mut listings = Listings::new();
         loop {
             // A response may tell the client about further nodes.
-            let is_unqueried = |node: &NodeId| {
-                listings
-                    .iter()
-                    .all(|(queried_node, _)| queried_node != node)
-            };
+            let is_unqueried =
+                |node: &NodeId| listings.iter().all(|(queried_node, _)| queried_node != node);
             let nodes: Vec<_> = self.nodes().filter(is_unqueried).collect();
             if !nodes.is_empty() {
                 let fetch_listing = async |node| (node, self.fetch_listing(node).await);
@@ -121,9 +112,7 @@ impl Client {
         let status = match self.group(WHOLE_HOST).status(node, RESPONSE_TIMEOUT).await {
             // A single-group node, or an earlier release.
             Err(CallError::Denied(_)) => {
-                self.group(GroupId::default())
-                    .status(node, RESPONSE_TIMEOUT)
-                    .await
+                self.group(GroupId::default()).status(node, RESPONSE_TIMEOUT).await
             }
             status => status,
         };
@@ -142,17 +131,11 @@ mod tests {
     fn a_status_that_may_hide_groups_is_not_a_list() {
         let listing_of =
             |ids: &[u32]| Some(Listing::Groups(ids.iter().copied().map(GroupId).collect()));
-        assert_eq!(
-            Listing::from_status(&host_status(&[0, 9])),
-            listing_of(&[0, 9])
-        );
+        assert_eq!(Listing::from_status(&host_status(&[0, 9])), listing_of(&[0, 9]));
         let mut status = replica_status(&json!({ "settings": {} }));
         assert_eq!(Listing::from_status(&status), listing_of(&[0]));
         status.settings = None;
-        assert_eq!(
-            Listing::from_status(&status),
-            Some(Listing::GroupZeroOrMore)
-        );
+        assert_eq!(Listing::from_status(&status), Some(Listing::GroupZeroOrMore));
         status.replica = None;
         assert_eq!(Listing::from_status(&status), None);
     }

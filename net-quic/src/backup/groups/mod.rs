@@ -57,11 +57,7 @@ impl GroupsBackup {
         let first_backup = groups.values().next().expect("a backup has a group");
         let cluster = first_backup.cluster();
         let relocate = |(group, backup): (_, Backup)| (group, backup.moved_to(file));
-        Self {
-            file: file.to_owned(),
-            cluster,
-            groups: groups.into_iter().map(relocate).collect(),
-        }
+        Self { file: file.to_owned(), cluster, groups: groups.into_iter().map(relocate).collect() }
     }
 
     /// The path of the file.
@@ -103,8 +99,7 @@ impl Client {
         file: &Path,
         options: &BackupOptions,
     ) -> Result<GroupsBackup, BackupError> {
-        self.write_groups(file, options, &|step| options.progress.report(step))
-            .await
+        self.write_groups(file, options, &|step| options.progress.report(step)).await
     }
 
     pub(super) async fn write_groups(
@@ -120,23 +115,13 @@ impl Client {
         let mut start_offset = target.write(format::encode_header().into()).await?;
         let (mut table, mut groups, group_count) = (Vec::new(), BTreeMap::new(), group_ids.len());
         for (copied_count, group) in group_ids.into_iter().enumerate() {
-            progress(BackupProgress::Group {
-                group,
-                done: copied_count,
-                total: group_count,
-            });
+            progress(BackupProgress::Group { group, done: copied_count, total: group_count });
             let client = self.group(group);
-            let copy_future = client.copy_group(
-                &target,
-                start_offset,
-                options,
-                progress,
-                &unresponsive_nodes,
-            );
-            let (backup, end_offset) = copy_future.await.map_err(|error| BackupError::Group {
-                group,
-                source: Box::new(error),
-            })?;
+            let copy_future =
+                client.copy_group(&target, start_offset, options, progress, &unresponsive_nodes);
+            let (backup, end_offset) = copy_future
+                .await
+                .map_err(|error| BackupError::Group { group, source: Box::new(error) })?;
             table.push((group, start_offset..end_offset));
             groups.insert(group, backup);
             start_offset = end_offset;

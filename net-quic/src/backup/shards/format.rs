@@ -81,13 +81,8 @@ impl Reader {
     /// Reads the header. Also returns the source cluster and its number of shards.
     pub(super) fn begin(file: File, path: &Path) -> Result<(Self, ClusterId, u32), SnapshotError> {
         let length = file.metadata().map_err(io_error("read", path))?.len();
-        let mut reader = Self {
-            file,
-            path: path.to_owned(),
-            length,
-            offset: 0,
-            digest: Context::new(&SHA256),
-        };
+        let mut reader =
+            Self { file, path: path.to_owned(), length, offset: 0, digest: Context::new(&SHA256) };
         if reader.read_bytes(MAGIC.len())? != MAGIC {
             return Err(reader.damage_error(0, "it does not begin like a backup of shards"));
         }
@@ -97,11 +92,7 @@ impl Reader {
         let header = reader.read_frame()?;
         if version > VERSION {
             let (file, supported_version) = (reader.path, VERSION);
-            return Err(SnapshotError::Version {
-                file,
-                found: version,
-                known: supported_version,
-            });
+            return Err(SnapshotError::Version { file, found: version, known: supported_version });
         }
         let fields = header.split_first_chunk();
         let fields = fields
@@ -138,11 +129,7 @@ impl Reader {
 
     pub(super) fn damage_error(&self, offset: u64, description: &'static str) -> SnapshotError {
         let file = self.path.clone();
-        SnapshotError::Damaged {
-            file,
-            offset,
-            what: description,
-        }
+        SnapshotError::Damaged { file, offset, what: description }
     }
 
     fn read_frame(&mut self) -> Result<Vec<u8>, SnapshotError> {
@@ -158,9 +145,7 @@ impl Reader {
 
     fn read_u32(&mut self) -> Result<u32, SnapshotError> {
         let bytes = self.read_bytes(4)?;
-        Ok(u32::from_le_bytes(std::array::from_fn(|index| {
-            bytes[index]
-        })))
+        Ok(u32::from_le_bytes(std::array::from_fn(|index| bytes[index])))
     }
 
     fn read_bytes(&mut self, byte_count: usize) -> Result<Vec<u8>, SnapshotError> {
@@ -187,10 +172,7 @@ mod tests {
         \x15\0\0\0\x02\x07deleted\0\x03key\x01\x05value\x60\x8f\x14j\x9c\x8a\x10v\0\0\0\0\x40\x3d\x3d\x33\x3b\x87Z\xd5";
 
     fn page() -> Page {
-        vec![
-            ("deleted".into(), None),
-            ("key".into(), Some("value".into())),
-        ]
+        vec![("deleted".into(), None), ("key".into(), Some("value".into()))]
     }
 
     fn read(
@@ -223,10 +205,7 @@ mod tests {
         for offset in 0..VERSION_1.len() {
             let mut bytes = VERSION_1.to_vec();
             bytes[offset] ^= 0x80;
-            assert!(
-                is_damaged(&bytes) && is_damaged(&VERSION_1[..offset]),
-                "byte {offset}"
-            );
+            assert!(is_damaged(&bytes) && is_damaged(&VERSION_1[..offset]), "byte {offset}");
         }
         assert!(is_damaged(&[VERSION_1, b"\n"].concat()));
     }

@@ -142,23 +142,14 @@ struct CutReader<'a> {
 impl<'a> CutReader<'a> {
     async fn begin(client: &'a Client, timeout: Duration) -> Result<Self, BackupError> {
         let time_limit = timeout.min(LEADER_TIMEOUT);
-        let Outcome::Cut {
-            cut,
-            shards: shard_count,
-        } = client.call_shards(&Operation::Cut {}, time_limit).await?
+        let Outcome::Cut { cut, shards: shard_count } =
+            client.call_shards(&Operation::Cut {}, time_limit).await?
         else {
             return Err(BackupError::NoShards);
         };
         let remaining_shards = (1..=u16::MAX).take(shard_count as usize);
-        let remaining_shards = remaining_shards
-            .map(|shard| (NodeId(shard), None))
-            .collect();
-        Ok(Self {
-            client,
-            cut,
-            shard_count,
-            remaining_shards,
-        })
+        let remaining_shards = remaining_shards.map(|shard| (NodeId(shard), None)).collect();
+        Ok(Self { client, cut, shard_count, remaining_shards })
     }
 
     /// Reads about `page_bytes` bytes from the next shard. `None` once all shards are exhausted.
@@ -168,18 +159,13 @@ impl<'a> CutReader<'a> {
         timeout: Duration,
     ) -> Result<Option<Page>, BackupError> {
         while let Some((shard, after_key)) = self.remaining_shards.pop_front() {
-            let scan = Operation::Scan {
-                cut: self.cut,
-                shard,
-                after: after_key,
-                bytes: page_bytes,
-            };
+            let scan =
+                Operation::Scan { cut: self.cut, shard, after: after_key, bytes: page_bytes };
             let Outcome::Page { items } = self.client.call_shards(&scan, timeout).await? else {
                 return Err(BackupError::NoShards);
             };
             if let Some((last_key, _)) = items.last() {
-                self.remaining_shards
-                    .push_back((shard, Some(last_key.clone())));
+                self.remaining_shards.push_back((shard, Some(last_key.clone())));
                 let page = items.into_iter().map(|(key, item)| (key, item.value));
                 return Ok(Some(page.collect()));
             }
@@ -224,8 +210,7 @@ impl Client {
         file: &Path,
         options: &BackupOptions,
     ) -> Result<ShardBackup, BackupError> {
-        self.write_shards(file, options, &|step| options.progress.report(step))
-            .await
+        self.write_shards(file, options, &|step| options.progress.report(step)).await
     }
 
     pub(super) async fn write_shards(
@@ -262,9 +247,7 @@ impl Client {
         let (page_bytes, started_at) = (bytes_per_shard.min(PAGE_BYTES) as u32, Instant::now());
         while let Some(page) = cut_reader.next_page(page_bytes, options.patience).await? {
             let written_bytes = target.write(writer.encode_page(&page).into()).await?;
-            observer(BackupProgress::CopyingShards {
-                bytes: written_bytes,
-            });
+            observer(BackupProgress::CopyingShards { bytes: written_bytes });
             throttle(started_at, written_bytes, options).await;
         }
         target.write(writer.finish().into()).await?;

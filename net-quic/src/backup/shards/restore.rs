@@ -102,10 +102,7 @@ impl ShardLoader<'_> {
             None => Step::Delete { key },
         });
         let steps = steps.collect();
-        let response = self
-            .session
-            .call(encode(&Operation::Transact { steps }))
-            .await;
+        let response = self.session.call(encode(&Operation::Transact { steps })).await;
         let response = response.map_err(|error| match error.is_unknown() {
             true => "no response in time".to_owned(),
             false => error.to_string(),
@@ -149,10 +146,7 @@ impl Client {
         self.require_shards().await?;
         let read_first_page = || async {
             let mut cut_reader = CutReader::begin(self, LEADER_TIMEOUT).await?;
-            Ok((
-                cut_reader.next_page(0, LEADER_TIMEOUT).await?,
-                cut_reader.shard_count,
-            ))
+            Ok((cut_reader.next_page(0, LEADER_TIMEOUT).await?, cut_reader.shard_count))
         };
         let (None, shard_count) = retry_lost_cuts(&|_| {}, read_first_page).await? else {
             return Err(RestoreError::NotEmpty);
@@ -166,15 +160,10 @@ impl Client {
         };
         let reason = match loader.write_all(reader, shard_count).await {
             Ok(reader) if reader.checksum() == backup.checksum => return Ok(()),
-            Ok(reader) => reader
-                .damage_error(0, "it is not the file that was verified")
-                .problem(),
+            Ok(reader) => reader.damage_error(0, "it is not the file that was verified").problem(),
             Err(reason) => reason,
         };
         let keys_written = loader.keys_written;
-        Err(RestoreError::Incomplete {
-            keys: keys_written,
-            reason,
-        })
+        Err(RestoreError::Incomplete { keys: keys_written, reason })
     }
 }

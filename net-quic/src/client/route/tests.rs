@@ -26,9 +26,7 @@ fn start_nodes(node_count: u16) -> (Vec<Endpoint>, Client) {
     let ca = ClusterCa::generate(CLUSTER).unwrap();
     let bind = |id| bind(id, ca.issue(Role::Node(NodeId(id))).unwrap());
     let endpoints: Vec<_> = (1..=node_count).map(bind).collect();
-    let addresses = endpoints
-        .iter()
-        .map(|endpoint| endpoint.local_address().unwrap());
+    let addresses = endpoints.iter().map(|endpoint| endpoint.local_address().unwrap());
     let addresses = (1..).map(NodeId).zip(addresses).collect();
     let identity = ca.issue(Role::Client).unwrap();
     let client = Client::connect(addresses, &identity, Limits::default(), None).unwrap();
@@ -43,9 +41,7 @@ async fn call_once(client: &Client) -> Result<Answer, CallError> {
 #[tokio::test]
 async fn a_client_at_a_silent_node_returns_to_the_leader_that_it_knows() {
     let (nodes, client) = start_nodes(2);
-    nodes
-        .iter()
-        .for_each(|node| node.serve(HungGateway, String::new));
+    nodes.iter().for_each(|node| node.serve(HungGateway, String::new));
     client.leader.record_leader(Epoch::of_term(1), NodeId(2));
     client.leader.prefer(NodeId(1));
     let (from, to) = (NodeId(1), NodeId(2));
@@ -72,10 +68,7 @@ async fn nodes_that_are_cut_off_do_not_keep_a_client_from_the_majority() {
     for is_old_leader_up in [true, false] {
         let (mut nodes, client) = start_nodes(5);
         let responses = [None, Some(1), Some(1), Some(5)].map(redirect_to);
-        for (node, response) in nodes
-            .iter()
-            .zip(responses.into_iter().chain([success.clone()]))
-        {
+        for (node, response) in nodes.iter().zip(responses.into_iter().chain([success.clone()])) {
             node.serve(FixedResponse(response), String::new);
         }
         if !is_old_leader_up {
@@ -89,9 +82,7 @@ async fn nodes_that_are_cut_off_do_not_keep_a_client_from_the_majority() {
 #[tokio::test]
 async fn callers_that_give_up_early_do_not_keep_the_client_at_a_silent_node() {
     let (nodes, client) = start_nodes(2);
-    nodes
-        .iter()
-        .for_each(|node| node.serve(HungGateway, String::new));
+    nodes.iter().for_each(|node| node.serve(HungGateway, String::new));
     client.leader.prefer(NodeId(1));
     let callers = async {
         while client.preferred_node() == Some(NodeId(1)) {
@@ -138,9 +129,7 @@ async fn a_client_learns_the_next_leader_from_a_restarted_node() {
 #[tokio::test]
 async fn a_leader_is_found_on_any_of_many_nodes() {
     let (nodes, client) = start_nodes(7);
-    nodes
-        .iter()
-        .for_each(|node| node.serve_groups(Box::new(String::new)));
+    nodes.iter().for_each(|node| node.serve_groups(Box::new(String::new)));
     let (protocol, options) = Default::default();
     let leader = runtime::cluster::<Raft>(1, &protocol, &options).unwrap();
     // One node of a two-node group, which therefore never leads.

@@ -90,15 +90,10 @@ impl PeerDisks {
         let first_disks_record = Founding::read(&*directory.files, &directory.dir)?;
         let first_disks = first_disks_record.unwrap_or_default().disks;
         let group_records = directory.read_subdirectory_records()?.into_iter();
-        let bootstrap_disks = group_records
-            .map(|(group, record)| (group, record.disks))
-            .collect();
+        let bootstrap_disks = group_records.map(|(group, record)| (group, record.disks)).collect();
         Ok(Self {
             directory: Some(directory),
-            state: RwLock::new(State {
-                first_disks,
-                bootstrap_disks,
-            }),
+            state: RwLock::new(State { first_disks, bootstrap_disks }),
             ..Self::default()
         })
     }
@@ -137,15 +132,11 @@ impl PeerDisks {
         let mut groups_to_save = self.unsaved_groups().clone();
         groups_to_save.extend(has_new_peer.then_some(None));
         groups_to_save.extend(resolved_groups.into_iter().map(Some));
-        groups_to_save
-            .into_iter()
-            .for_each(|group| self.persist(group));
+        groups_to_save.into_iter().for_each(|group| self.persist(group));
     }
 
     fn unsaved_groups(&self) -> MutexGuard<'_, BTreeSet<Option<GroupId>>> {
-        self.unsaved_groups
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.unsaved_groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether a write has failed. The next [`record_disks`](Self::record_disks) retries it.
@@ -159,18 +150,11 @@ impl PeerDisks {
         let Some(disks_directory) = &self.directory else {
             return;
         };
-        let _write_guard = self
-            .write_lock
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let _write_guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
         // Read the state under the write mutex, so that the last write has the newest state.
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
         let disks = match group {
-            Some(group) => state
-                .bootstrap_disks
-                .get(&group)
-                .cloned()
-                .unwrap_or_default(),
+            Some(group) => state.bootstrap_disks.get(&group).cloned().unwrap_or_default(),
             None => state.first_disks.clone(),
         };
         drop(state);
@@ -226,9 +210,7 @@ impl PeerDisks {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         // Disks that were resolved earlier stay resolved.
         let previous_disks = state.bootstrap_disks.remove(&group).unwrap_or_default();
-        resolve_unknown_disks(&mut initial_disks, |node| {
-            previous_disks.get(&node).copied()
-        });
+        resolve_unknown_disks(&mut initial_disks, |node| previous_disks.get(&node).copied());
         // Under the lock, so that `record_disks` handles any node that connects later.
         let has_changed = resolve_unknown_disks(&mut initial_disks, connected_disk);
         state.bootstrap_disks.insert(group, initial_disks);
@@ -285,10 +267,7 @@ mod tests {
 
     /// Connects node 3 with `disk`.
     fn connect(peer_disks: &PeerDisks, disk: Option<DiskId>) {
-        peer_disks.record_disks(
-            &disk.map(|disk| (NODE_3, disk)).into_iter().collect(),
-            |_| disk,
-        );
+        peer_disks.record_disks(&disk.map(|disk| (NODE_3, disk)).into_iter().collect(), |_| disk);
     }
 
     fn bootstrap(peer_disks: &PeerDisks, group: u32, connected_disk: Option<DiskId>) {
@@ -307,9 +286,7 @@ mod tests {
                 peer_disks: Arc::clone(peer_disks),
                 growth: Arc::default(),
             };
-            disks
-                .bootstrap_disk(NODE_3)
-                .is_none_or(|disk| current_disk == Some(disk))
+            disks.bootstrap_disk(NODE_3).is_none_or(|disk| current_disk == Some(disk))
         })
     }
 
@@ -317,11 +294,7 @@ mod tests {
     fn a_group_knows_its_bootstrap_disks() {
         let peer_disks = Arc::new(PeerDisks::default());
         bootstrap(&peer_disks, 1, None);
-        assert_eq!(
-            accepted_disks(&peer_disks, 1),
-            [true, true],
-            "they have not met"
-        );
+        assert_eq!(accepted_disks(&peer_disks, 1), [true, true], "they have not met");
         connect(&peer_disks, OLD_DISK);
         bootstrap(&peer_disks, 2, OLD_DISK);
         connect(&peer_disks, NEW_DISK);
@@ -388,9 +361,8 @@ mod tests {
         let temp_dir = TempDir::new().unwrap();
         let groups_dir = directory(&temp_dir);
         let start_group = |peer_disks: &PeerDisks, connected_disk: Option<DiskId>| {
-            peer_disks.register_group(GroupId(1), [(NODE_3, UNKNOWN_DISK)].into(), |_| {
-                connected_disk
-            })
+            peer_disks
+                .register_group(GroupId(1), [(NODE_3, UNKNOWN_DISK)].into(), |_| connected_disk)
         };
         let peer_disks = read(&groups_dir);
         assert!(start_group(&peer_disks, OLD_DISK));

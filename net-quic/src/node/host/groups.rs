@@ -195,10 +195,7 @@ impl GroupTable {
     /// The running replicas.
     pub(super) fn running_replicas(&self) -> Vec<ReplicaControl> {
         let entries = self.lock();
-        entries
-            .values()
-            .filter_map(|entry| entry.control.clone())
-            .collect()
+        entries.values().filter_map(|entry| entry.control.clone()).collect()
     }
 
     /// Where each running replica publishes its status and its counters.
@@ -238,8 +235,7 @@ impl GroupTable {
     pub(super) async fn wait_until_stopped(&self, group: GroupId) {
         let is_busy =
             |entry: &GroupEntry| entry.state == GroupState::Running || entry.is_being_copied;
-        self.wait_until(|entries| !entries.get(&group).is_some_and(is_busy))
-            .await;
+        self.wait_until(|entries| !entries.get(&group).is_some_and(is_busy)).await;
     }
 
     /// The stopped groups whose records can be copied, each with a lower bound on their size.
@@ -273,10 +269,7 @@ impl CopyGuard {
             entry.is_being_copied |= is_free;
             is_free
         });
-        is_free.then(|| Self {
-            groups: Arc::clone(groups),
-            group,
-        })
+        is_free.then(|| Self { groups: Arc::clone(groups), group })
     }
 
     pub(super) const fn group(&self) -> GroupId {
@@ -327,11 +320,7 @@ pub(super) struct TransitionGuard {
 impl TransitionGuard {
     /// The caller must already have set the entry's state to [`GroupState::Changing`].
     pub(super) fn new(groups: &Arc<GroupTable>, group: GroupId) -> Self {
-        Self {
-            groups: Arc::clone(groups),
-            group,
-            next_state: GroupState::Stopped,
-        }
+        Self { groups: Arc::clone(groups), group, next_state: GroupState::Stopped }
     }
 
     pub(super) const fn group(&self) -> GroupId {
@@ -359,8 +348,7 @@ impl TransitionGuard {
 impl Drop for TransitionGuard {
     fn drop(&mut self) {
         let next_state = mem::replace(&mut self.next_state, GroupState::Stopped);
-        self.groups
-            .update_entry(self.group, |entry| entry.state = next_state);
+        self.groups.update_entry(self.group, |entry| entry.state = next_state);
     }
 }
 

@@ -58,18 +58,12 @@ struct CompactIdentity {
 
 impl CompactIdentity {
     /// A member that the sender's roster lists without a disk ID.
-    const UNNAMED: Self = Self {
-        device_hash: 0,
-        low_bits: 0,
-    };
+    const UNNAMED: Self = Self { device_hash: 0, low_bits: 0 };
     const BYTES: usize = 12;
 
     const fn from_identity(identity: DiskId) -> Self {
         let high_bits = (identity.0 >> 64) as u64;
-        Self {
-            device_hash: (high_bits ^ (high_bits >> 32)) as u32,
-            low_bits: identity.0 as u64,
-        }
+        Self { device_hash: (high_bits ^ (high_bits >> 32)) as u32, low_bits: identity.0 as u64 }
     }
 }
 
@@ -161,10 +155,8 @@ impl ReplicaIdentity {
         membership: watch::Receiver<Option<Arc<Group>>>,
     ) {
         // A replica starts once.
-        let _ = (self.membership_source).set(rosters.map_or(
-            MembershipSource::Service(membership),
-            MembershipSource::Rosters,
-        ));
+        let _ = (self.membership_source)
+            .set(rosters.map_or(MembershipSource::Service(membership), MembershipSource::Rosters));
     }
 
     fn with_rosters<T>(&self, read_rosters: impl FnOnce(Option<&[Roster]>) -> T) -> T {
@@ -201,10 +193,7 @@ impl ReplicaIdentity {
         // A replica that was added after this roster would reject the outdated identity in it.
         let is_added_later =
             |claim: &Claim| claim.disk != listed_disk && claim.standing.listed_at() > commit_index;
-        match locked(&self.accepted_claims)
-            .get(&node)
-            .is_some_and(is_added_later)
-        {
+        match locked(&self.accepted_claims).get(&node).is_some_and(is_added_later) {
             true => CompactIdentity::UNNAMED,
             false => CompactIdentity::from_identity(listed_disk),
         }
@@ -253,9 +242,7 @@ impl ReplicaIdentity {
         // Before the checks, because a group that has readmitted this node once addresses its
         // messages to that earlier disk.
         if sender.listed_at > Index::ZERO && !self.has_seen_growth.swap(true, Relaxed) {
-            self.disks
-                .growth
-                .observe(self.disks.group, sender.listed_at);
+            self.disks.growth.observe(self.disks.group, sender.listed_at);
         }
         if !self.is_addressed_to_self(receiver) {
             if !self.own_disk.is_initial() {
@@ -400,10 +387,7 @@ pub(super) struct AddressedInbox<M> {
 
 impl<M> Clone for AddressedInbox<M> {
     fn clone(&self) -> Self {
-        Self {
-            inbox: self.inbox.clone(),
-            identity: Arc::clone(&self.identity),
-        }
+        Self { inbox: self.inbox.clone(), identity: Arc::clone(&self.identity) }
     }
 }
 
@@ -414,11 +398,7 @@ impl<M: Wire + Send + 'static> Inbound<AddressedMessage<M>> for AddressedInbox<M
         addressed_message: AddressedMessage<M>,
         message_bytes: usize,
     ) {
-        let AddressedMessage {
-            to,
-            sender,
-            message,
-        } = addressed_message;
+        let AddressedMessage { to, sender, message } = addressed_message;
         match message {
             Ok(message) if self.identity.accepts(node, to, sender) => {
                 self.inbox.offer(node, message, message_bytes);
@@ -427,8 +407,7 @@ impl<M: Wire + Send + 'static> Inbound<AddressedMessage<M>> for AddressedInbox<M
             Err(error) => {
                 let reason = format!("cannot decode a message: {error}");
                 let disk = (self.identity.disks.connected_disk)(node);
-                self.identity
-                    .warn_once(node, disk.unwrap_or_default(), &reason);
+                self.identity.warn_once(node, disk.unwrap_or_default(), &reason);
             }
         }
     }

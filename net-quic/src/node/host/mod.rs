@@ -143,11 +143,7 @@ impl Host {
     pub async fn start(settings: HostSettings) -> Result<Self, StartError> {
         let node_addresses = settings.nodes.clone();
         let host = Self::open(settings, None).await?;
-        host.connect(
-            node_addresses
-                .into_iter()
-                .map(|(node, address)| (node, [address])),
-        );
+        host.connect(node_addresses.into_iter().map(|(node, address)| (node, [address])));
         Ok(host)
     }
 
@@ -248,11 +244,7 @@ impl Host {
     /// # Errors
     /// As [`Endpoint::reload_if_accepted`].
     pub async fn reload_if_accepted(&self, identity: &Identity) -> Result<(), NetError> {
-        self.inner
-            .node_context
-            .endpoint
-            .reload_if_accepted(identity)
-            .await
+        self.inner.node_context.endpoint.reload_if_accepted(identity).await
     }
 
     /// Transfers the leadership of every group that this node leads, stops all replicas and closes
@@ -267,9 +259,7 @@ impl Host {
         let running_replicas = inner.groups.running_replicas();
         // Ask every replica, because the status names only one leader even if there are many
         // shards. Replicas that lead nothing reject the request immediately.
-        let handles = running_replicas
-            .iter()
-            .map(|control| control.handle.clone());
+        let handles = running_replicas.iter().map(|control| control.handle.clone());
         transfer_leadership(&inner.node_context.endpoint, handles.collect()).await;
         running_replicas.iter().for_each(|control| (control.stop)());
         let active_states = [GroupState::Running, GroupState::Changing];
@@ -282,9 +272,7 @@ impl Host {
                 let unfinished_groups = self.groups().into_iter();
                 let unfinished_groups =
                     unfinished_groups.filter(|hosted_group| hosted_group.state == state);
-                unfinished_groups
-                    .map(|hosted_group| hosted_group.group.0)
-                    .collect::<Vec<_>>()
+                unfinished_groups.map(|hosted_group| hosted_group.group.0).collect::<Vec<_>>()
             });
             if !running_groups.is_empty() {
                 tracing::error!("the applications of groups {running_groups:?} do not return");
@@ -316,9 +304,8 @@ impl Inner {
     fn status_json(&self) -> String {
         let watches = self.groups.watches();
         let mut counts = BTreeMap::<_, u64>::new();
-        for (name, count) in watches
-            .values()
-            .flat_map(|watch| watch.counts().iter().collect::<Vec<_>>())
+        for (name, count) in
+            watches.values().flat_map(|watch| watch.counts().iter().collect::<Vec<_>>())
         {
             *counts.entry(name).or_default() += count;
         }
@@ -343,9 +330,7 @@ impl Inner {
                     _ => None,
                 },
                 algorithm: hosted_group.protocol.clone(),
-                leader: watch
-                    .and_then(|watch| watch.status().leader)
-                    .map(|leader| leader.0),
+                leader: watch.and_then(|watch| watch.status().leader).map(|leader| leader.0),
                 applied: watch.map(|watch| watch.counts().applied),
                 holds_log: self.disk.with(|disk| disk.is_held_by(hosted_group.group)),
             }

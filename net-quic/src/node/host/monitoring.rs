@@ -9,9 +9,7 @@ impl Inner {
         let replicas = self.groups.status_sources().into_iter();
         Observation {
             node_status: Some((&self.node_context).into()),
-            replicas: replicas
-                .map(|(group, status_source)| (Some(group), status_source))
-                .collect(),
+            replicas: replicas.map(|(group, status_source)| (Some(group), status_source)).collect(),
             groups: self.groups.list(),
             sync_count: self.disk.sync_count(),
         }
@@ -35,17 +33,9 @@ impl Host {
         let node_context = &self.inner.node_context;
         // The server must not keep the host alive, or its disk would stay open.
         let inner = Arc::downgrade(&self.inner);
-        let observe = move || {
-            inner
-                .upgrade()
-                .map_or_else(Observation::default, |inner| inner.observation())
-        };
-        monitor::serve(
-            &node_context.endpoint,
-            listener,
-            observe,
-            node_context.durations.clone(),
-        );
+        let observe =
+            move || inner.upgrade().map_or_else(Observation::default, |inner| inner.observation());
+        monitor::serve(&node_context.endpoint, listener, observe, node_context.durations.clone());
         Ok(address)
     }
 

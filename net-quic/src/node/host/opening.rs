@@ -70,9 +70,7 @@ impl Metadata {
             Tenancy::Dedicated => {
                 // Detect a shared host's data directory whose `groups` subdirectory has been lost.
                 for group in logged_groups {
-                    directory
-                        .group_directory(*group)
-                        .read_bootstrap_record(*group, true)?;
+                    directory.group_directory(*group).read_bootstrap_record(*group, true)?;
                 }
                 peer_disks.stop_writing();
                 None
@@ -104,10 +102,7 @@ fn check_dedicated(
         groups if groups.is_empty() => {
             BootstrapFile::check(&directory, (GROUP_ZERO, false), expected_bootstrap).map(drop)
         }
-        groups => Err(StartError::MoreGroups {
-            dir: directory.dir,
-            groups,
-        }),
+        groups => Err(StartError::MoreGroups { dir: directory.dir, groups }),
     }
 }
 
@@ -181,10 +176,8 @@ async fn open(
         limits: settings.limits,
         link: settings.link,
     };
-    let witness = opened_storage
-        .lineage
-        .as_ref()
-        .map(|lineage_store| Arc::clone(&lineage_store.witness));
+    let witness =
+        opened_storage.lineage.as_ref().map(|lineage_store| Arc::clone(&lineage_store.witness));
     // The endpoint accepts no connection until `connect`, so the recorded disks are installed
     // before the first handshake is checked against them.
     let endpoint = Endpoint::bind_idle(config, tenancy, witness.unwrap_or_default())?;
@@ -243,10 +236,7 @@ fn start_shared_tasks(inner: &Arc<Inner>, peers_file: Option<BootstrapFile>) {
     endpoint.spawn(reclaimer.run());
     // The host owns the endpoint, so a strong reference here would form a cycle.
     let host = Arc::downgrade(inner);
-    let status_json = move || {
-        host.upgrade()
-            .map_or_else(String::new, |host| host.status_json())
-    };
+    let status_json = move || host.upgrade().map_or_else(String::new, |host| host.status_json());
     endpoint.serve_groups(Box::new(status_json));
 }
 
@@ -258,19 +248,12 @@ fn build_group_entries(
     last_lsns: &BTreeMap<GroupId, Lsn>,
     mut bootstrap_records: SortedMap<GroupId, Founding>,
 ) -> BTreeMap<GroupId, GroupEntry> {
-    let groups: BTreeSet<_> = last_lsns
-        .keys()
-        .chain(bootstrap_records.keys())
-        .copied()
-        .collect();
+    let groups: BTreeSet<_> = last_lsns.keys().chain(bootstrap_records.keys()).copied().collect();
     let build_entry = |group: GroupId| {
         let bootstrap_record = bootstrap_records.remove(&group).unwrap_or_default();
         let last_lsn = last_lsns.get(&group).copied().unwrap_or_default();
         let records = records.remove(&group).unwrap_or_default();
-        if records
-            .first()
-            .is_some_and(|first_lsn| first_lsn <= bootstrap_record.removed)
-        {
+        if records.first().is_some_and(|first_lsn| first_lsn <= bootstrap_record.removed) {
             disk.release(group, bootstrap_record.removed.next());
         }
         let entry = GroupEntry {

@@ -23,9 +23,7 @@ use consensus_core::{
 use futures_util::future::BoxFuture;
 
 /// A replacement that counts as listed by every entry that has its node without a disk ID.
-const UNNAMED_REPLACEMENT: Arrival = Arrival::Replacement {
-    unnamed_from: Some(Index(1)),
-};
+const UNNAMED_REPLACEMENT: Arrival = Arrival::Replacement { unnamed_from: Some(Index(1)) };
 
 /// The caller's parameters for starting a replica.
 pub(in crate::node) struct ReplicaRequest {
@@ -63,10 +61,7 @@ impl ReplicaRequest {
                 && self.arrival != Arrival::InitialMember
                 && !self.initial_members.contains(&self.node);
             if may_be_unnamed
-                && directory
-                    .read_bootstrap_record(GROUP_ZERO, false)?
-                    .protocol
-                    .is_some()
+                && directory.read_bootstrap_record(GROUP_ZERO, false)?.protocol.is_some()
             {
                 self.arrival = UNNAMED_REPLACEMENT;
             }
@@ -79,12 +74,8 @@ impl ReplicaRequest {
             return Ok(());
         }
         // Only the caller can know of an entry that has added the node without a disk ID since.
-        let has_unnamed_from_index = matches!(
-            self.arrival,
-            Arrival::Replacement {
-                unnamed_from: Some(_)
-            }
-        );
+        let has_unnamed_from_index =
+            matches!(self.arrival, Arrival::Replacement { unnamed_from: Some(_) });
         // A node that was started as a new one by mistake is corrected by starting it as a
         // replacement.
         let is_correction = record.arrival == Arrival::NewNode
@@ -114,10 +105,8 @@ impl ReplicaRequest {
         let initial_members = self.initial_members.iter().copied();
         let members =
             Members::new(initial_members.filter(|member| is_initial_member || *member != node));
-        let members = members.map_err(|source| StartError::Members {
-            node,
-            source: Some(source),
-        })?;
+        let members =
+            members.map_err(|source| StartError::Members { node, source: Some(source) })?;
         let is_listed = self.initial_members.contains(&node);
         let has_log = contract == Contract::ReplicatedLog;
         let may_start = match self.arrival {
@@ -130,9 +119,7 @@ impl ReplicaRequest {
                 has_log || (supports_readmission && is_listed && group == GROUP_ZERO)
             }
         };
-        may_start
-            .then_some(members)
-            .ok_or(StartError::Members { node, source: None })
+        may_start.then_some(members).ok_or(StartError::Members { node, source: None })
     }
 }
 
@@ -169,12 +156,8 @@ impl ReplicaPlan {
         let elects_leader = |members: &Members, node| {
             A::config(protocol_options, members, node).is_ok_and(|config| A::elects_leader(&config))
         };
-        let has_valid_options = A::config(
-            protocol_options,
-            &expected_bootstrap.initial_members,
-            request.node,
-        )
-        .is_ok();
+        let has_valid_options =
+            A::config(protocol_options, &expected_bootstrap.initial_members, request.node).is_ok();
         Self::from_request(
             request,
             expected_bootstrap,
@@ -209,10 +192,7 @@ impl ReplicaPlan {
             initial_members: request.initial_members,
             expected_bootstrap,
             arrival,
-            runtime: runtime::Options {
-                seed: random_u64()?,
-                ..request.runtime
-            },
+            runtime: runtime::Options { seed: random_u64()?, ..request.runtime },
             cluster_settings,
             application_settings: SettingValues::new(),
             has_valid_options,

@@ -145,9 +145,8 @@ impl Reclaimer {
         });
         let (chosen_groups, bytes_max) = choose_groups_to_copy(due_groups);
         // Skip groups that have been started meanwhile, and all groups during shutdown.
-        let copy_guards = chosen_groups
-            .into_iter()
-            .filter_map(|group| CopyGuard::begin(&self.groups, group));
+        let copy_guards =
+            chosen_groups.into_iter().filter_map(|group| CopyGuard::begin(&self.groups, group));
         let mut copy_guards: Vec<_> = copy_guards.collect();
         // Check again: a replica may have run and written records before the reservation.
         let is_written = |group| self.disk.with(|disk| disk.is_written(group));
@@ -164,12 +163,7 @@ impl Reclaimer {
         };
         match platform::simulated() {
             Some(_) => drop(platform::spawn_blocking(copy_job)),
-            None => drop(
-                thread::Builder::new()
-                    .name("reclaim".into())
-                    .spawn(copy_job)
-                    .ok()?,
-            ),
+            None => drop(thread::Builder::new().name("reclaim".into()).spawn(copy_job).ok()?),
         }
         Some(done_rx)
     }
@@ -180,10 +174,7 @@ impl Reclaimer {
         let to_unread_group = |copy_guard: &CopyGuard| {
             let last_lsn_if_unread =
                 |entry: &mut GroupEntry| entry.records.is_none().then_some(entry.last_lsn);
-            Some((
-                copy_guard.group(),
-                copy_guard.update_entry(last_lsn_if_unread)?,
-            ))
+            Some((copy_guard.group(), copy_guard.update_entry(last_lsn_if_unread)?))
         };
         let unread_groups: BTreeMap<_, _> =
             copy_guards.iter().filter_map(to_unread_group).collect();
@@ -284,10 +275,8 @@ impl Reclaimer {
     /// The LSN of the last record of the group's removed replicas, according to its `founding`
     /// file.
     fn read_removed_through(&self, wal_info: &WalInfo, group: GroupId) -> Result<Lsn, String> {
-        let bootstrap_record = wal_info
-            .directory
-            .group_directory(group)
-            .read_bootstrap_record(group, true);
+        let bootstrap_record =
+            wal_info.directory.group_directory(group).read_bootstrap_record(group, true);
         let bootstrap_record = bootstrap_record.map_err(|error| error.to_string())?;
         Ok(bootstrap_record.removed)
     }
@@ -327,18 +316,14 @@ fn has_space_for_copy(record_bytes: usize, free_bytes: Option<u64>, segment_byte
 /// Picks the groups for the next pass, and the most bytes to read for each. Groups whose records
 /// may be small go first.
 fn choose_groups_to_copy(due_groups: Vec<(GroupId, usize)>) -> (Vec<GroupId>, usize) {
-    let (small_groups, large_groups): (Vec<_>, Vec<_>) = due_groups
-        .into_iter()
-        .partition(|(_, record_bytes)| *record_bytes <= SMALL_COPY_BYTES);
+    let (small_groups, large_groups): (Vec<_>, Vec<_>) =
+        due_groups.into_iter().partition(|(_, record_bytes)| *record_bytes <= SMALL_COPY_BYTES);
     let (mut chosen_groups, groups_max, bytes_max) = match small_groups.is_empty() {
         true => (large_groups, LARGE_GROUPS_PER_PASS, COPY_BYTES_MAX),
         false => (small_groups, SMALL_GROUPS_PER_PASS, SMALL_COPY_BYTES),
     };
     chosen_groups.truncate(groups_max);
-    (
-        chosen_groups.into_iter().map(|(group, _)| group).collect(),
-        bytes_max,
-    )
+    (chosen_groups.into_iter().map(|(group, _)| group).collect(), bytes_max)
 }
 
 #[cfg(test)]
@@ -363,28 +348,19 @@ mod tests {
             has_space_for_copy(large_bytes, Some(threshold), 1 << 20)
                 && has_space_for_copy(large_bytes, None, 1 << 20)
         );
-        assert!(!has_space_for_copy(
-            large_bytes,
-            Some(threshold - 1),
-            1 << 20
-        ));
+        assert!(!has_space_for_copy(large_bytes, Some(threshold - 1), 1 << 20));
     }
 
     #[test]
     fn the_log_is_read_once_for_all_groups_with_short_records() {
         let groups =
             |record_bytes: usize| (1..=200).map(move |group| (GroupId(group), record_bytes));
-        let mixed_groups = groups(0)
-            .chain([(GroupId(900), SMALL_COPY_BYTES + 1)])
-            .collect();
+        let mixed_groups = groups(0).chain([(GroupId(900), SMALL_COPY_BYTES + 1)]).collect();
         let (chosen_groups, bytes_max) = choose_groups_to_copy(mixed_groups);
         assert!(chosen_groups.into_iter().eq((1..=200).map(GroupId)));
         assert_eq!(bytes_max, SMALL_COPY_BYTES);
         let (chosen_groups, bytes_max) =
             choose_groups_to_copy(groups(SMALL_COPY_BYTES + 1).collect());
-        assert_eq!(
-            (chosen_groups.len(), bytes_max),
-            (LARGE_GROUPS_PER_PASS, COPY_BYTES_MAX)
-        );
+        assert_eq!((chosen_groups.len(), bytes_max), (LARGE_GROUPS_PER_PASS, COPY_BYTES_MAX));
     }
 }

@@ -35,12 +35,8 @@ pub(super) fn start(
         });
     };
     file.announce_disks_to(endpoint);
-    let mut recorder = PeerDiskRecorder {
-        peer_disk_registry,
-        connected_disk,
-        file,
-        has_failed_write: false,
-    };
+    let mut recorder =
+        PeerDiskRecorder { peer_disk_registry, connected_disk, file, has_failed_write: false };
     let write_permits = endpoint.directory_write_permits();
     let bootstrap = Arc::clone(endpoint.bootstrap());
     endpoint.spawn(async move {
@@ -52,10 +48,8 @@ pub(super) fn start(
                     if recorder.has_failed_write || recorder.peer_disk_registry.has_unsaved() => {}
                 Err(_) => continue,
             }
-            let (write_permits, disks) = (
-                Arc::clone(&write_permits),
-                peer_disks_rx.borrow_and_update().clone(),
-            );
+            let (write_permits, disks) =
+                (Arc::clone(&write_permits), peer_disks_rx.borrow_and_update().clone());
             let write_task = platform::spawn_blocking(move || {
                 // The endpoint may have shut down while this closure was queued. Another node may
                 // own the directory by now.
@@ -77,8 +71,7 @@ pub(super) fn start(
 impl PeerDiskRecorder {
     /// Blocks on the disk.
     fn record_disks(&mut self, disks: &BTreeMap<NodeId, DiskId>) {
-        self.peer_disk_registry
-            .record_disks(disks, &self.connected_disk);
+        self.peer_disk_registry.record_disks(disks, &self.connected_disk);
         let result = self.file.add_disks(disks);
         if let (Err(error), false) = (&result, self.has_failed_write) {
             super::disks::warn_save_failed(error);

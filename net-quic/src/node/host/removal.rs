@@ -35,16 +35,14 @@ impl Host {
         // Claim the group in the same step that finds it stopped. Repeat after each wait, because a
         // start or a copy of its records may have claimed it meanwhile.
         loop {
-            let control = inner
-                .groups
-                .update_entry(group, |entry| match entry.state {
-                    GroupState::Changing => Err(StartError::Running { group }),
-                    GroupState::Stopped | GroupState::Failed(_) if !entry.is_being_copied => {
-                        entry.state = GroupState::Changing;
-                        Ok(None)
-                    }
-                    _ => Ok(Some(entry.control.clone())),
-                })?;
+            let control = inner.groups.update_entry(group, |entry| match entry.state {
+                GroupState::Changing => Err(StartError::Running { group }),
+                GroupState::Stopped | GroupState::Failed(_) if !entry.is_being_copied => {
+                    entry.state = GroupState::Changing;
+                    Ok(None)
+                }
+                _ => Ok(Some(entry.control.clone())),
+            })?;
             let Some(control) = control else { break };
             if let Some(control) = control {
                 (control.stop)();
@@ -56,10 +54,7 @@ impl Host {
         if !is_written.ok_or(StartError::ShuttingDown { group })? {
             return Err(StartError::Unwritten { group });
         }
-        let directory = inner
-            .directory
-            .as_ref()
-            .map(|directory| directory.group_directory(group));
+        let directory = inner.directory.as_ref().map(|directory| directory.group_directory(group));
         let disk = inner.disk.clone();
         run_blocking(move || delete_replica(guard, disk, directory)).await
     }

@@ -135,14 +135,7 @@ impl Host {
         let data_dir = self.inner.directory.clone();
         let (plan, protocol_options) =
             ReplicaPlan::for_shared_host(self.id(), data_dir, settings).await?;
-        self.start_machine(
-            plan,
-            protocol_options,
-            limits,
-            machine,
-            Wiring::connect_any_group,
-        )
-        .await
+        self.start_machine(plan, protocol_options, limits, machine, Wiring::connect_any_group).await
     }
 
     /// Like [`start_replica`](Self::start_replica), for any protocol and any service. `make_service`
@@ -192,10 +185,7 @@ impl Host {
             service_options::requested_limits::<A>(&protocol_options, members, context.node);
         let limits = service_options::log_limits(requested_limits, limits);
         let limits = replica::clamp_limits(limits, frame_bytes_max, &inner.durability);
-        let directory = inner
-            .directory
-            .as_ref()
-            .map(|data_dir| data_dir.group_directory(group));
+        let directory = inner.directory.as_ref().map(|data_dir| data_dir.group_directory(group));
         let limit_query = match (plan.has_joined(), context.tenancy) {
             (true, _) => Some(LimitQuery::Everyone),
             (false, Tenancy::Dedicated) => Some(LimitQuery::Senders),
@@ -211,24 +201,13 @@ impl Host {
             limits,
         );
         let (service, replica_watch, pending_limit) = service_creation.await?;
-        let (announcer, service) = (
-            pending_limit.announcer(),
-            replica_service(service, directory),
-        );
-        let node = self.start_planned(
-            plan,
-            protocol_options,
-            pending_limit.limit(),
-            service,
-            connect,
-        );
+        let (announcer, service) = (pending_limit.announcer(), replica_service(service, directory));
+        let node =
+            self.start_planned(plan, protocol_options, pending_limit.limit(), service, connect);
         let node = node.await?;
         pending_limit.resolve_and_persist(node.transfers.as_ref(), &replica_watch);
         announcer.start(&node.endpoint, group, &replica_watch);
-        Ok(ReplicaNode {
-            node,
-            watch: replica_watch,
-        })
+        Ok(ReplicaNode { node, watch: replica_watch })
     }
 
     /// Starts a replica. Every kind of node and service goes through this function.
@@ -253,10 +232,8 @@ impl Host {
             },
         )?;
         let context = &self.inner.node_context;
-        let protocol_options = A::within(
-            protocol_options,
-            context.endpoint.frame_bytes_max() as usize,
-        );
+        let protocol_options =
+            A::within(protocol_options, context.endpoint.frame_bytes_max() as usize);
         let plan = &mut pending_start.plan;
         let service = make_service(
             &protocol_options,
@@ -267,13 +244,10 @@ impl Host {
         plan.application_settings = application_settings(service.application);
         // The participants of a transaction may each have another kind of resource.
         if A::CONTRACT != Contract::AtomicCommit {
-            plan.cluster_settings
-                .extend(plan.application_settings.clone());
+            plan.cluster_settings.extend(plan.application_settings.clone());
         }
-        let PreparedReplica {
-            assembly,
-            registration,
-        } = self.prepare(pending_start, session_limit).await?;
+        let PreparedReplica { assembly, registration } =
+            self.prepare(pending_start, session_limit).await?;
         let group = assembly.group;
         let inbox = runtime::inbox::<A::Message>(&assembly.disk_reports, &assembly.options);
         let transport = connect(&registration.wiring, inbox.clone());
@@ -296,11 +270,7 @@ impl Host {
                 // Drop the host before the guard: shutdown waits for the guard and then closes the
                 // disk.
                 drop(host);
-                Ok(PendingStart {
-                    plan,
-                    storage: storage?,
-                    transition_guard,
-                })
+                Ok(PendingStart { plan, storage: storage?, transition_guard })
             })
             .await
         })
@@ -320,11 +290,7 @@ impl Host {
                 drop(host);
                 commit_result.map(|()| pending_start)
             });
-            let PendingStart {
-                plan,
-                storage,
-                transition_guard,
-            } = commit_task.await?;
+            let PendingStart { plan, storage, transition_guard } = commit_task.await?;
             let (context, group) = (&inner.node_context, plan.group);
             let (node, endpoint) = (context.node, &context.endpoint);
             session_limit.keep_if_used(storage.own_last_lsn());
@@ -332,19 +298,11 @@ impl Host {
             let (disk, reports) = group_disk.ok_or(StartError::ShuttingDown { group })?;
             if let Some(confirmations) = inner.confirmations.as_ref().filter(|_| !plan.has_joined())
             {
-                let other_members = plan
-                    .expected_bootstrap
-                    .initial_members
-                    .others(node)
-                    .collect();
+                let other_members = plan.expected_bootstrap.initial_members.others(node).collect();
                 confirmations.hold_until_confirmed(endpoint, group, &other_members);
             }
-            endpoint
-                .cluster_settings()
-                .declare(Some(group), plan.cluster_settings);
-            let own_disk = plan
-                .arrival
-                .own_disk(identity(inner.disk_id, storage.removed_through));
+            endpoint.cluster_settings().declare(Some(group), plan.cluster_settings);
+            let own_disk = plan.arrival.own_disk(identity(inner.disk_id, storage.removed_through));
             let identity = (group != GROUP_ZERO).then(|| {
                 let disks = MemberDisks {
                     group,
@@ -352,12 +310,7 @@ impl Host {
                     peer_disks: Arc::clone(&inner.peer_disks),
                     growth: Arc::clone(&endpoint.bootstrap().growth),
                 };
-                Arc::new(ReplicaIdentity::new(
-                    node,
-                    own_disk,
-                    storage.removed_through,
-                    disks,
-                ))
+                Arc::new(ReplicaIdentity::new(node, own_disk, storage.removed_through, disks))
             });
             Ok(PreparedReplica {
                 assembly: Assembly {
@@ -406,15 +359,10 @@ impl Host {
             endpoint.follow_membership(membership);
             endpoint.publish_leader_changes(status_source.watch.led());
         }
-        started_replica
-            .gateway
-            .serve(endpoint, wiring.tenancy, status_source);
+        started_replica.gateway.serve(endpoint, wiring.tenancy, status_source);
         let is_closing = registration.transition_guard.update_entry(|entry| {
             // Two replicas would vote independently under one node ID.
-            assert!(
-                entry.control.is_none(),
-                "a host runs one replica of group {group}"
-            );
+            assert!(entry.control.is_none(), "a host runs one replica of group {group}");
             (entry.control, entry.transfers) =
                 (Some(started_replica.control), started_replica.transfers);
             entry.protocol = Some(registration.protocol.into());
@@ -428,11 +376,7 @@ impl Host {
             inner.report_interruption(group);
             // Not an endpoint task, because it must see the replica stop even after the endpoint
             // has closed.
-            tokio::spawn(watch_replica_exit(
-                started_replica.exit,
-                Arc::clone(inner),
-                group,
-            ));
+            tokio::spawn(watch_replica_exit(started_replica.exit, Arc::clone(inner), group));
         } else if let Some(liveness) = inner.liveness.clone() {
             // The process and its liveness probes may outlive the replica.
             endpoint.spawn(async move {
@@ -465,10 +409,7 @@ impl Host {
                 }
                 match &entry.state {
                     GroupState::Running
-                        if entry
-                            .control
-                            .as_ref()
-                            .is_some_and(ReplicaControl::has_ended) =>
+                        if entry.control.as_ref().is_some_and(ReplicaControl::has_ended) =>
                     {
                         return Ok(None);
                     }

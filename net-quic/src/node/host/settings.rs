@@ -117,10 +117,7 @@ impl<A: Runnable> ReplicaSettings<A> {
     /// Creates default settings for a replica that is added after bootstrap.
     #[must_use]
     pub fn joining(group: GroupId, initial_members: impl IntoIterator<Item = NodeId>) -> Self {
-        Self {
-            joins: true,
-            ..Self::new(group, initial_members)
-        }
+        Self { joins: true, ..Self::new(group, initial_members) }
     }
 }
 

@@ -106,9 +106,7 @@ impl ReplicaStorage {
         let (context, durable_lsn) = (&host.node_context, self.own_last_lsn());
         let other_members = plan.expected_bootstrap.initial_members.others(context.node);
         let connected_disk = context.endpoint.weak_connected_disks();
-        let other_disks = host
-            .peer_disks
-            .disks_for_bootstrap(other_members, connected_disk);
+        let other_disks = host.peer_disks.disks_for_bootstrap(other_members, connected_disk);
         let Some(bootstrap_file) = &mut self.bootstrap_file else {
             self.initial_disks = other_disks;
             return Ok(());
@@ -127,10 +125,8 @@ impl ReplicaStorage {
             determine_members,
             &disk_state,
         )?;
-        let updated_disks = self
-            .updated_record
-            .as_ref()
-            .map(|updated_record| &updated_record.disks);
+        let updated_disks =
+            self.updated_record.as_ref().map(|updated_record| &updated_record.disks);
         self.initial_disks = updated_disks.unwrap_or(bootstrap_file.disks()).clone();
         Ok(())
     }
@@ -162,11 +158,7 @@ impl ReplicaStorage {
             let has_records = self.own_last_lsn() > Lsn::ZERO;
             let mut settings = plan.cluster_settings.clone();
             settings.extend(plan.application_settings.clone());
-            permanent::store(
-                &data_dir.group_directory(plan.group),
-                &settings,
-                has_records,
-            )?;
+            permanent::store(&data_dir.group_directory(plan.group), &settings, has_records)?;
         }
         // Before the `founding` file, which without this record looks like that of release 0.1.2.
         self.record_arrival(host, plan)?;
@@ -183,11 +175,7 @@ impl ReplicaStorage {
         // A dedicated host has no `groups` directory. It adds its peers' disks to the file of its
         // only group, which nothing else writes from here on.
         if !context.tenancy.is_shared() {
-            recorder::start(
-                &context.endpoint,
-                Arc::clone(peer_disks),
-                self.bootstrap_file.take(),
-            );
+            recorder::start(&context.endpoint, Arc::clone(peer_disks), self.bootstrap_file.take());
         }
         Ok(())
     }

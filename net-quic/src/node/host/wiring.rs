@@ -33,9 +33,7 @@ impl Wiring {
         inbox: Inbox<M>,
     ) -> Box<dyn Transport<M>> {
         let tenancy = self.tenancy;
-        let inbound = self
-            .session_limit
-            .gate(GroupZeroInbox { inbox, tenancy }, tenancy);
+        let inbound = self.session_limit.gate(GroupZeroInbox { inbox, tenancy }, tenancy);
         Box::new(self.endpoint.peers(GROUP_ZERO, inbound))
     }
 
@@ -47,10 +45,7 @@ impl Wiring {
         let Some(identity) = self.identity.clone() else {
             return self.connect_group_zero(inbox);
         };
-        let inbound = AddressedInbox {
-            inbox,
-            identity: Arc::clone(&identity),
-        };
+        let inbound = AddressedInbox { inbox, identity: Arc::clone(&identity) };
         let inbound = self.session_limit.gate(inbound, self.tenancy);
         let peers = HostPeers::new(self.endpoint.peers(self.group, inbound));
         Box::new(AddressedPeers { peers, identity })
@@ -65,10 +60,7 @@ struct GroupZeroInbox<M> {
 
 impl<M> Clone for GroupZeroInbox<M> {
     fn clone(&self) -> Self {
-        Self {
-            inbox: self.inbox.clone(),
-            tenancy: self.tenancy,
-        }
+        Self { inbox: self.inbox.clone(), tenancy: self.tenancy }
     }
 }
 

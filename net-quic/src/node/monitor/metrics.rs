@@ -92,40 +92,25 @@ impl MetricSet {
         (name, help): (&'static str, &'static str),
         samples: impl IntoIterator<Item = LabelledValue>,
     ) {
-        let group_label = self
-            .group
-            .map(|GroupId(group)| ("group", group.to_string()));
+        let group_label = self.group.map(|GroupId(group)| ("group", group.to_string()));
         let samples = samples.into_iter().map(|(mut labels, value)| {
             labels.extend(group_label.clone());
             (labels, value)
         });
         let existing_index = self.metrics.iter().position(|metric| metric.name == name);
         let index = existing_index.unwrap_or_else(|| {
-            self.metrics.push(Metric {
-                name,
-                help,
-                kind,
-                samples: Vec::new(),
-            });
+            self.metrics.push(Metric { name, help, kind, samples: Vec::new() });
             self.metrics.len() - 1
         });
         self.metrics[index].samples.extend(samples);
     }
 
     fn gauge(&mut self, name: &'static str, help: &'static str, value: impl Into<MetricValue>) {
-        self.add(
-            MetricType::Gauge,
-            (name, help),
-            [(Vec::new(), value.into())],
-        );
+        self.add(MetricType::Gauge, (name, help), [(Vec::new(), value.into())]);
     }
 
     fn counter(&mut self, name: &'static str, help: &'static str, value: impl Into<MetricValue>) {
-        self.add(
-            MetricType::Counter,
-            (name, help),
-            [(Vec::new(), value.into())],
-        );
+        self.add(MetricType::Counter, (name, help), [(Vec::new(), value.into())]);
     }
 
     fn gauges(
@@ -177,10 +162,7 @@ fn labelled_value(
     label_value: impl ToString,
     sample_value: impl Into<MetricValue>,
 ) -> LabelledValue {
-    (
-        vec![(label_name, label_value.to_string())],
-        sample_value.into(),
-    )
+    (vec![(label_name, label_value.to_string())], sample_value.into())
 }
 
 fn seconds(nanoseconds: u64) -> f64 {
@@ -202,10 +184,7 @@ impl Collector for NodeCollector {
         if let Some(node_status) = &self.0.node_status {
             add_node_metrics(&mut metric_set, node_status, &self.0.replicas);
         }
-        metric_set
-            .metrics
-            .iter()
-            .try_for_each(|metric| metric.encode(&mut encoder))
+        metric_set.metrics.iter().try_for_each(|metric| metric.encode(&mut encoder))
     }
 }
 
@@ -216,18 +195,11 @@ fn add_group_state_metrics(metric_set: &mut MetricSet, groups: &[HostedGroup]) {
     let per_group = |predicate: fn(&GroupState) -> bool| {
         let groups = groups.iter();
         groups.map(move |hosted_group| {
-            labelled_value(
-                "group",
-                hosted_group.group.0,
-                u64::from(predicate(&hosted_group.state)),
-            )
+            labelled_value("group", hosted_group.group.0, u64::from(predicate(&hosted_group.state)))
         })
     };
     metric_set.gauges(
-        (
-            "group_running",
-            "1 while the node's replica of the group runs",
-        ),
+        ("group_running", "1 while the node's replica of the group runs"),
         per_group(|state| *state == GroupState::Running),
     );
     metric_set.gauges(
@@ -244,10 +216,7 @@ fn add_replica_metrics(
 ) {
     let status = replica.watch.status();
     metric_set.gauges(
-        (
-            "node_info",
-            "Always 1; the protocol and the release that the node runs",
-        ),
+        ("node_info", "Always 1; the protocol and the release that the node runs"),
         [(
             vec![
                 ("algorithm", replica.algorithm.to_owned()),
@@ -293,11 +262,7 @@ fn add_node_metrics(
     node_status: &NodeWideStatus,
     replicas: &[Replica],
 ) {
-    metric_set.gauge(
-        "starts",
-        "Starts of the node on this disk",
-        u64::from(node_status.boot.0),
-    );
+    metric_set.gauge("starts", "Starts of the node on this disk", u64::from(node_status.boot.0));
     let expires_at = platform::wall_clock() + node_status.certificate_validity;
     let expires_at = expires_at.duration_since(SystemTime::UNIX_EPOCH);
     metric_set.gauge(
@@ -316,26 +281,14 @@ fn add_log_metrics(metric_set: &mut MetricSet, view: &LogView, applied_index: u6
         "Raft's term, or the round of Multi-Paxos' ballot",
         view.epoch.round(),
     );
-    metric_set.gauge(
-        "log_last_index",
-        "The last entry that the node holds",
-        last_index,
-    );
-    metric_set.gauge(
-        "log_committed_index",
-        "The last entry known to be committed",
-        commit_index,
-    );
+    metric_set.gauge("log_last_index", "The last entry that the node holds", last_index);
+    metric_set.gauge("log_committed_index", "The last entry known to be committed", commit_index);
     metric_set.gauge(
         "log_applied_index",
         "The last entry applied to the state machine",
         applied_index,
     );
-    metric_set.gauge(
-        "log_bytes",
-        "Bytes of log entries in memory",
-        view.bytes as u64,
-    );
+    metric_set.gauge("log_bytes", "Bytes of log entries in memory", view.bytes as u64);
 }
 
 fn add_member_metrics(metric_set: &mut MetricSet, replica: &StatusSource, log: Option<&LogView>) {
@@ -358,11 +311,7 @@ fn add_member_metrics(metric_set: &mut MetricSet, replica: &StatusSource, log: O
             "Entries that the peer has not acknowledged yet; exported by the leader",
         ),
         view.peers.iter().map(|peer| {
-            labelled_value(
-                "peer",
-                peer.node,
-                view.last.0.saturating_sub(peer.matched.0),
-            )
+            labelled_value("peer", peer.node, view.last.0.saturating_sub(peer.matched.0))
         }),
     );
 }
@@ -405,10 +354,7 @@ fn add_peer_metrics(
     // The configured node list still names initial members that all groups have removed. Use it
     // only if some service reports no membership.
     let mut all_report_membership = !replicas.is_empty();
-    for (_, replica) in replicas
-        .iter()
-        .filter(|(_, status_source)| !status_source.is_removed())
-    {
+    for (_, replica) in replicas.iter().filter(|(_, status_source)| !status_source.is_removed()) {
         match &*replica.membership.borrow() {
             Some(membership) => known_peers.extend(membership.members.nodes()),
             None => all_report_membership = false,
@@ -420,16 +366,9 @@ fn add_peer_metrics(
     known_peers.extend(&node_status.connected_nodes);
     known_peers.remove(&node_status.node);
     metric_set.gauges(
-        (
-            "peer_connected",
-            "1 while the node is connected to the peer",
-        ),
+        ("peer_connected", "1 while the node is connected to the peer"),
         known_peers.iter().map(|peer| {
-            labelled_value(
-                "peer",
-                peer,
-                u64::from(node_status.connected_nodes.contains(peer)),
-            )
+            labelled_value("peer", peer, u64::from(node_status.connected_nodes.contains(peer)))
         }),
     );
     metric_set.gauges(
@@ -477,11 +416,7 @@ fn add_driver_metrics(
         "Requests rejected because a limit was reached",
         counts.refused_busy,
     );
-    metric_set.counter(
-        "log_records",
-        "Records written to the log on disk",
-        counts.records,
-    );
+    metric_set.counter("log_records", "Records written to the log on disk", counts.records);
     metric_set.counter(
         "log_record_bytes",
         "Bytes of records written to the log on disk",
@@ -502,10 +437,7 @@ fn add_driver_metrics(
         ("whole", counts.total_ns, counts.total_count),
     ];
     metric_set.counters(
-        (
-            "stage_seconds",
-            "Time that sampled calls have spent in a stage",
-        ),
+        ("stage_seconds", "Time that sampled calls have spent in a stage"),
         stages.map(|(stage, total_ns, _)| labelled_value("stage", stage, seconds(total_ns))),
     );
     metric_set.counters(
@@ -555,9 +487,8 @@ fn add_transport_metrics(metric_set: &mut MetricSet, stats: &Stats) {
     let (mut message_counts, mut byte_counts, mut event_counts) =
         (BTreeMap::new(), BTreeMap::new(), Vec::new());
     for (name, count) in stats.all() {
-        let stem_and_is_bytes = name
-            .strip_suffix("_bytes")
-            .map_or((name, false), |name| (name, true));
+        let stem_and_is_bytes =
+            name.strip_suffix("_bytes").map_or((name, false), |name| (name, true));
         match (stem_and_is_bytes.0.split_once('_'), stem_and_is_bytes.1) {
             (Some(("sent" | "received", _)), true) => {
                 byte_counts.insert(stem_and_is_bytes.0, count)
@@ -572,16 +503,8 @@ fn add_transport_metrics(metric_set: &mut MetricSet, stats: &Stats) {
         };
     }
     for (name, help, counts) in [
-        (
-            "transport_messages",
-            "Messages to and from peers",
-            message_counts,
-        ),
-        (
-            "transport_bytes",
-            "Bytes of messages to and from peers",
-            byte_counts,
-        ),
+        ("transport_messages", "Messages to and from peers", message_counts),
+        ("transport_bytes", "Bytes of messages to and from peers", byte_counts),
     ] {
         let counts = counts.into_iter().map(|(name, count)| {
             let (direction, class) = name.split_once('_').unwrap_or((name, ""));
@@ -591,11 +514,6 @@ fn add_transport_metrics(metric_set: &mut MetricSet, stats: &Stats) {
         });
         metric_set.counters((name, help), counts);
     }
-    metric_set.counters(
-        (
-            "transport_events",
-            "Connections, rejections and drops, by kind",
-        ),
-        event_counts,
-    );
+    metric_set
+        .counters(("transport_events", "Connections, rejections and drops, by kind"), event_counts);
 }

@@ -58,8 +58,7 @@ impl RequestDurations {
 
     /// The buckets range from 0.25 ms to 8 s.
     fn histogram(&self) -> &Histogram {
-        self.0
-            .get_or_init(|| Histogram::new(exponential_buckets(0.000_25, 2.0, 16)))
+        self.0.get_or_init(|| Histogram::new(exponential_buckets(0.000_25, 2.0, 16)))
     }
 }
 
@@ -138,10 +137,8 @@ impl Observation {
         }
         let (mut unready_count, mut group_count) = (0, 0);
         let mut first_unready_group = None;
-        for (group, replica) in self
-            .replicas
-            .iter()
-            .filter(|(_, status_source)| !status_source.is_removed())
+        for (group, replica) in
+            self.replicas.iter().filter(|(_, status_source)| !status_source.is_removed())
         {
             group_count += 1;
             if let Err(reason) = replica.check_ready() {
@@ -220,12 +217,7 @@ fn serve_replica(
     replica: Arc<StatusSource>,
     durations: RequestDurations,
 ) {
-    serve(
-        endpoint,
-        listener,
-        move || Observation::of_replica(&replica),
-        durations,
-    );
+    serve(endpoint, listener, move || Observation::of_replica(&replica), durations);
 }
 
 impl<A: Runnable> RunningNode<A> {
@@ -251,10 +243,7 @@ impl<A: Runnable> RunningNode<A> {
     /// The response body of `GET /metrics`. Requires the feature `monitor`.
     #[must_use]
     pub fn metrics(&self) -> String {
-        render_metrics(
-            Observation::of_replica(&self.status_source),
-            &self.durations,
-        )
+        render_metrics(Observation::of_replica(&self.status_source), &self.durations)
     }
 
     /// The verdict of `GET /readyz`, for a program with its own HTTP server. Requires the
@@ -286,28 +275,18 @@ fn handle_request<B>(
         }
         (&Method::GET | &Method::HEAD, "/readyz") => match set_aside(|| observe().check_ready()) {
             Ok(()) => (StatusCode::OK, plain_text_type, "ready\n".to_owned()),
-            Err(error) => (
-                StatusCode::SERVICE_UNAVAILABLE,
-                plain_text_type,
-                format!("{error}\n"),
-            ),
+            Err(error) => (StatusCode::SERVICE_UNAVAILABLE, plain_text_type, format!("{error}\n")),
         },
         (&Method::GET | &Method::HEAD, _) => {
             let help = "there are /metrics, /readyz and /livez\n";
             (StatusCode::NOT_FOUND, plain_text_type, help.to_owned())
         }
-        _ => (
-            StatusCode::METHOD_NOT_ALLOWED,
-            plain_text_type,
-            "GET only\n".to_owned(),
-        ),
+        _ => (StatusCode::METHOD_NOT_ALLOWED, plain_text_type, "GET only\n".to_owned()),
     };
     let mut response = Response::new(Full::new(Bytes::from(body)));
     *response.status_mut() = status;
     let content_type = header::HeaderValue::from_static(content_type);
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, content_type);
+    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
     response
 }
 

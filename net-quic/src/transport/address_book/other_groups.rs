@@ -64,15 +64,9 @@ fn facts_of(member: &Member) -> impl Iterator<Item = (NodeId, MemberFact)> + use
     let node = member.node;
     let device_fact =
         (member.disk != DiskId::default()).then(|| MemberFact::Device(device(member.disk)));
-    let possible_facts = [
-        Some(MemberFact::Member),
-        host_of(member).map(MemberFact::Address),
-        device_fact,
-    ];
-    possible_facts
-        .into_iter()
-        .flatten()
-        .map(move |fact| (node, fact))
+    let possible_facts =
+        [Some(MemberFact::Member), host_of(member).map(MemberFact::Address), device_fact];
+    possible_facts.into_iter().flatten().map(move |fact| (node, fact))
 }
 
 #[cfg(test)]

@@ -29,21 +29,15 @@ pub(crate) async fn receive(
     let mut frames = FrameReader::new(stream, MESSAGE_BYTES_MAX, deadline);
     let transfer = async {
         let first_message = read_message(&mut frames, deadline).await?;
-        if let Some(response) = first_message
-            .as_ref()
-            .and_then(|request| reply_to(&shared, from, request))
+        if let Some(response) =
+            first_message.as_ref().and_then(|request| reply_to(&shared, from, request))
         {
             // Ignore errors: a joining node asks all peers, and stops listening after the first
             // reply.
             let _ = write_message(&mut response_stream, &response).await;
             return Ok(());
         }
-        let Some(TransferMessage::Offer {
-            group,
-            epoch,
-            manifest,
-        }) = first_message
-        else {
+        let Some(TransferMessage::Offer { group, epoch, manifest }) = first_message else {
             return Err(unexpected_message(first_message.as_ref()));
         };
         let transfers = shared.transfers(group);
@@ -99,12 +93,10 @@ fn reply_to(shared: &Shared, from: NodeId, request: &TransferMessage) -> Option<
         return Some(TransferMessage::No { why: reason });
     };
     Some(match request {
-        TransferMessage::AskRoom { .. } => TransferMessage::Room {
-            is_free: transfers.has_free_space(),
-        },
-        _ => TransferMessage::Limit {
-            sessions: transfers.session_limit(),
-        },
+        TransferMessage::AskRoom { .. } => {
+            TransferMessage::Room { is_free: transfers.has_free_space() }
+        }
+        _ => TransferMessage::Limit { sessions: transfers.session_limit() },
     })
 }
 
@@ -202,13 +194,8 @@ async fn receive_snapshot(
             last_report_at = Instant::now();
             let received_bytes = incoming.offset();
             transfers.record_receive_progress(from, &manifest, received_bytes);
-            if let Err(error) = write_message(
-                response_stream,
-                &TransferMessage::At {
-                    bytes: received_bytes,
-                },
-            )
-            .await
+            if let Err(error) =
+                write_message(response_stream, &TransferMessage::At { bytes: received_bytes }).await
             {
                 *partial_snapshot_slot = Some(incoming);
                 return Err(error);
@@ -226,13 +213,9 @@ async fn receive_snapshot(
             Err(_) => {
                 let received_bytes = manifest.size;
                 // The snapshot is complete even if the sender has gone.
-                let _ = write_message(
-                    response_stream,
-                    &TransferMessage::At {
-                        bytes: received_bytes,
-                    },
-                )
-                .await;
+                let _ =
+                    write_message(response_stream, &TransferMessage::At { bytes: received_bytes })
+                        .await;
             }
         }
     };

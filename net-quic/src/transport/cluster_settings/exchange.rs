@@ -29,16 +29,9 @@ const PRIORITY: i32 = 2;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Announcement {
-    Node {
-        values: Vec<(String, String)>,
-    },
-    Groups {
-        groups: Vec<GroupId>,
-        values: Vec<(String, String)>,
-    },
-    Withdrawn {
-        group: GroupId,
-    },
+    Node { values: Vec<(String, String)> },
+    Groups { groups: Vec<GroupId>, values: Vec<(String, String)> },
+    Withdrawn { group: GroupId },
     Complete,
 }
 
@@ -100,10 +93,8 @@ impl Exchange {
         let mut completion_marker = Some(Announcement::Complete);
         loop {
             let mut bytes = Vec::new();
-            for announcement in self
-                .take_unsent_announcements()
-                .into_iter()
-                .chain(completion_marker.take())
+            for announcement in
+                self.take_unsent_announcements().into_iter().chain(completion_marker.take())
             {
                 let start = bytes.len();
                 bytes.extend([0; PREFIX_BYTES]);
@@ -144,10 +135,7 @@ impl Exchange {
             let values = SettingValues::clone(values).into_iter().collect();
             announcements.push(match scope {
                 None => Announcement::Node { values },
-                Some(_) => Announcement::Groups {
-                    groups: groups.collect(),
-                    values,
-                },
+                Some(_) => Announcement::Groups { groups: groups.collect(), values },
             });
         }
         announcements

@@ -67,10 +67,7 @@ fn only_a_name_with_two_values_is_a_difference() {
         (&[], Verdict::Deliver),
         (&[("shards", "3"), ("leases", "on")], Verdict::Differs),
     ] {
-        assert_eq!(
-            Link::new(&local, &node_with_settings(remote_pairs), 2).verdict(GROUP),
-            verdict
-        );
+        assert_eq!(Link::new(&local, &node_with_settings(remote_pairs), 2).verdict(GROUP), verdict);
     }
     let link = Link::new(&local, &node_with_settings(&[("shards", "3\n")]), 2);
     assert_eq!(
@@ -85,20 +82,15 @@ fn only_a_name_with_two_values_is_a_difference() {
 fn an_older_release_is_not_waited_for() {
     let local = node_with_settings(&[("shards", "4")]);
     let older_exchange = Exchange::new(&local, NodeId(2), SETTINGS_SINCE - 1);
-    assert_eq!(
-        local.verdict(older_exchange.connection, GROUP),
-        Verdict::Deliver
-    );
+    assert_eq!(local.verdict(older_exchange.connection, GROUP), Verdict::Deliver);
     local.add(GROUP, "sessions_max", "2".into());
     assert_eq!(older_exchange.take_unsent_announcements(), []);
 }
 
 #[test]
 fn a_replica_is_compared_again_when_it_restarts() {
-    let (local, remote) = (
-        node_with_settings(&[("alpha", "8")]),
-        node_with_settings(&[("alpha", "9")]),
-    );
+    let (local, remote) =
+        (node_with_settings(&[("alpha", "8")]), node_with_settings(&[("alpha", "9")]));
     let link = Link::new(&local, &remote, 2);
     assert_eq!(link.verdict(GROUP), Verdict::Differs);
     remote.withdraw(GROUP);
@@ -114,10 +106,8 @@ fn a_replica_is_compared_again_when_it_restarts() {
 
 #[test]
 fn a_group_setting_blocks_its_group_and_a_node_setting_blocks_all() {
-    let (local, remote) = (
-        node_with_settings(&[("alpha", "8")]),
-        node_with_settings(&[("alpha", "9")]),
-    );
+    let (local, remote) =
+        (node_with_settings(&[("alpha", "8")]), node_with_settings(&[("alpha", "9")]));
     let link = Link::new(&local, &remote, 2);
     for group in (100..2100).map(GroupId) {
         for side in [&local, &remote] {
@@ -155,13 +145,7 @@ fn a_limit_rules_out_only_longer_durations() {
             node_with_settings(&[("timeout_at_most", "1.5s")]),
             node_with_settings(&[other_setting]),
         );
-        assert_eq!(
-            Link::new(&node_with_limit, &other_node, 2).verdict(GROUP),
-            verdict
-        );
-        assert_eq!(
-            Link::new(&other_node, &node_with_limit, 2).verdict(GROUP),
-            verdict
-        );
+        assert_eq!(Link::new(&node_with_limit, &other_node, 2).verdict(GROUP), verdict);
+        assert_eq!(Link::new(&other_node, &node_with_limit, 2).verdict(GROUP), verdict);
     }
 }

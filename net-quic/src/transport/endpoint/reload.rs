@@ -78,10 +78,7 @@ impl Endpoint {
             != (hello.cluster, Role::Node(hello.node))
         {
             return Err(NetError::WrongIdentity {
-                found: format!(
-                    "{} of cluster {}",
-                    certificate_info.role, certificate_info.cluster
-                ),
+                found: format!("{} of cluster {}", certificate_info.role, certificate_info.cluster),
                 expected: format!("node/{} of cluster {}", hello.node, hello.cluster),
             });
         }
@@ -95,10 +92,7 @@ impl Endpoint {
         let probe_futures = peers.filter_map(|peer| {
             let (node, address) = (peer.node, peer.connection()?.remote_address());
             Some(async move {
-                (
-                    node,
-                    probe::present_certificate(shared, config.clone(), node, address).await,
-                )
+                (node, probe::present_certificate(shared, config.clone(), node, address).await)
             })
         });
         let probes: Vec<_> = probe_futures.collect();
@@ -116,15 +110,8 @@ fn interim_identity(current_identity: Identity, new_identity: &Identity) -> Opti
         return Some(interim);
     }
     // Peers that have not switched yet still present certificates of the old CA.
-    let removed_cas = old_trust
-        .into_iter()
-        .filter(|ca| !new_identity.trust().contains(ca));
-    let combined_trust = new_identity
-        .trust()
-        .iter()
-        .cloned()
-        .chain(removed_cas)
-        .collect();
+    let removed_cas = old_trust.into_iter().filter(|ca| !new_identity.trust().contains(ca));
+    let combined_trust = new_identity.trust().iter().cloned().chain(removed_cas).collect();
     let interim = interim.trusting(combined_trust);
     interim.verify().is_ok().then_some(interim)
 }
@@ -158,10 +145,7 @@ mod tests {
         assert!(matches!(conclusion(&[Unknown]), Err(NetError::Unconfirmed)));
         assert!(matches!(
             conclusion(&[Accepted, Rejected(String::new())]),
-            Err(NetError::RejectedByPeer {
-                node: NodeId(2),
-                ..
-            })
+            Err(NetError::RejectedByPeer { node: NodeId(2), .. })
         ));
     }
 }

@@ -46,17 +46,10 @@ fn single_member_group(
     node: NodeId,
     disk: DiskId,
 ) -> (watch::Sender<Option<Arc<Group>>>, MembershipWatch) {
-    let member = Member {
-        node,
-        disk,
-        context: Default::default(),
-    };
+    let member = Member { node, disk, context: Default::default() };
     let group = Group {
         index: Index(1),
-        members: Membership {
-            voters: vec![member],
-            ..Membership::default()
-        },
+        members: Membership { voters: vec![member], ..Membership::default() },
         is_settled: true,
     };
     watch::channel(Some(Arc::new(group)))
@@ -66,10 +59,7 @@ fn single_member_group(
 async fn dial_without_hello(endpoint: &Endpoint, authority: &ClusterCa) -> hostile::Raw {
     let identity = authority.issue(Role::Node(NODE_3)).unwrap();
     let client_config = hostile::config(&identity, true, hostile::PEER, None).unwrap();
-    let (socket, address) = (
-        hostile::socket().unwrap(),
-        endpoint.local_address().unwrap(),
-    );
+    let (socket, address) = (hostile::socket().unwrap(), endpoint.local_address().unwrap());
     let raw_peer = hostile::dial(socket, address, (CLUSTER, NodeId(1)), client_config);
     raw_peer.await.unwrap()
 }
@@ -152,13 +142,8 @@ async fn reporting_a_stopped_replica_touches_no_other_group() {
         Weak::<TypedHandler<Message, ReferenceCounter>>::new();
     for group in [other_group, notified_group] {
         let counts_tx = counts_tx.clone();
-        let _peers = endpoint.peers(
-            group,
-            ReferenceCounter {
-                handler: previous_handler,
-                counts: counts_tx,
-            },
-        );
+        let _peers = endpoint
+            .peers(group, ReferenceCounter { handler: previous_handler, counts: counts_tx });
         previous_handler = Arc::downgrade(&endpoint.shared.group_handler(group).unwrap());
     }
     let report = endpoint.weak_report_unreachable(reporting_group);
@@ -172,9 +157,7 @@ async fn reporting_a_stopped_replica_touches_no_other_group() {
 async fn first_release_node_with_a_changed_disk_is_rejected_with_the_remedy() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let endpoint = bind(&authority);
-    endpoint
-        .bootstrap()
-        .set_group_disks(Box::new(|_, _| Some(DiskId(77))));
+    endpoint.bootstrap().set_group_disks(Box::new(|_, _| Some(DiskId(77))));
     for (newest_version, reason) in [(1, "upgrade that node"), (2, "has to readmit")] {
         let hello = hostile::Hello {
             versions: (1, newest_version),
@@ -195,10 +178,7 @@ fn bind_shared(authority: &ClusterCa) -> Endpoint {
 /// Waits until node 3 is connected with `disk`.
 async fn wait_until_connected(endpoint: &Endpoint, disk: DiskId) {
     let connected_disk_of = endpoint.weak_connected_disks();
-    until("node 3 is connected", || {
-        connected_disk_of(NODE_3) == Some(disk)
-    })
-    .await;
+    until("node 3 is connected", || connected_disk_of(NODE_3) == Some(disk)).await;
 }
 
 #[tokio::test]
@@ -211,11 +191,7 @@ async fn a_member_of_another_group_is_listed_until_its_removal_commits() {
         book.locations(NodeId(1)).contains_key(&NODE_3)
     };
     let publish_removal = |is_settled| {
-        let group = Group {
-            index: Index(2),
-            members: Membership::default(),
-            is_settled,
-        };
+        let group = Group { index: Index(2), members: Membership::default(), is_settled };
         membership_tx.send_replace(Some(Arc::new(group)));
     };
     until("node 3 is listed", is_listed).await;
@@ -234,10 +210,8 @@ async fn a_host_accepts_any_disk_and_prefers_the_higher_ranked() {
     let [first_disk, second_disk, third_disk] =
         [77, 78, 79].map(|device: u128| DiskId(device << 64));
     endpoint.set_first_disks(&[(NODE_3, first_disk)].into());
-    let hello = |disk: DiskId| hostile::Hello {
-        disk: disk.0,
-        ..hostile::Hello::of(CLUSTER, NODE_3.0, 1)
-    };
+    let hello =
+        |disk: DiskId| hostile::Hello { disk: disk.0, ..hostile::Hello::of(CLUSTER, NODE_3.0, 1) };
     let (replaced_peer, _streams) = dial(&endpoint, &authority, &hello(second_disk)).await;
     wait_until_connected(&endpoint, second_disk).await;
     // A second machine with the same node ID.
@@ -250,11 +224,7 @@ async fn a_host_accepts_any_disk_and_prefers_the_higher_ranked() {
 
     // A group that runs here was bootstrapped with that disk.
     let (_membership_tx, membership_rx) = single_member_group(NODE_3, DiskId::default());
-    endpoint.follow_other_group(
-        GroupId(9),
-        membership_rx,
-        Box::new(move |_| Some(second_disk)),
-    );
+    endpoint.follow_other_group(GroupId(9), membership_rx, Box::new(move |_| Some(second_disk)));
     let peer = endpoint.shared.peer_table.find(NODE_3).unwrap();
     until("the group is known", || peer.is_member()).await;
     let (_second_peer, _streams) = dial(&endpoint, &authority, &hello(second_disk)).await;
@@ -265,18 +235,12 @@ async fn a_host_accepts_any_disk_and_prefers_the_higher_ranked() {
 async fn a_shared_host_takes_group_zero_only_from_admitted_disks_while_its_replica_runs() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let endpoint = bind_shared(&authority);
-    let (group_zero, [first_disk, blank_disk]) = (
-        GroupId(0),
-        [77, 78].map(|device: u128| DiskId(device << 64)),
-    );
-    endpoint
-        .bootstrap()
-        .set_group_disks(Box::new(move |_, _| Some(first_disk)));
+    let (group_zero, [first_disk, blank_disk]) =
+        (GroupId(0), [77, 78].map(|device: u128| DiskId(device << 64)));
+    endpoint.bootstrap().set_group_disks(Box::new(move |_, _| Some(first_disk)));
     endpoint.set_first_disks(&[(NODE_3, first_disk)].into());
-    let hello = |disk: DiskId| hostile::Hello {
-        disk: disk.0,
-        ..hostile::Hello::of(CLUSTER, NODE_3.0, 1)
-    };
+    let hello =
+        |disk: DiskId| hostile::Hello { disk: disk.0, ..hostile::Hello::of(CLUSTER, NODE_3.0, 1) };
     let peer = endpoint.shared.peer_table.find(NODE_3).unwrap();
     let drop_reason = |group| endpoint.shared.reason_not_to_admit(&peer, group);
 
@@ -357,16 +321,11 @@ async fn only_nodes_are_sent_the_frames_of_a_claim() {
 #[tokio::test]
 async fn shutdown_waits_for_directory_writes_and_rejects_later_writes() {
     let endpoint = bind(&ClusterCa::generate(CLUSTER).unwrap());
-    let (write_permits, address) = (
-        endpoint.directory_write_permits(),
-        endpoint.local_address().unwrap(),
-    );
+    let (write_permits, address) =
+        (endpoint.directory_write_permits(), endpoint.local_address().unwrap());
     let write_permit = write_permits.acquire().await.unwrap();
     let close_task = tokio::spawn(endpoint.close());
-    until("the address is free", || {
-        std::net::UdpSocket::bind(address).is_ok()
-    })
-    .await;
+    until("the address is free", || std::net::UdpSocket::bind(address).is_ok()).await;
     assert!(!close_task.is_finished());
     drop(write_permit);
     close_task.await.unwrap();

@@ -10,11 +10,7 @@ impl Endpoint {
     #[cfg(feature = "monitor")]
     pub(crate) fn weak_members(&self) -> impl Fn() -> Vec<NodeId> + Send + Sync + use<> {
         let shared = Arc::downgrade(&self.shared);
-        move || {
-            shared
-                .upgrade()
-                .map_or_else(Vec::new, |shared| shared.members())
-        }
+        move || shared.upgrade().map_or_else(Vec::new, |shared| shared.members())
     }
 
     /// Returns the connected nodes and the certificate's remaining validity.
@@ -31,9 +27,7 @@ impl Endpoint {
     pub(crate) fn weak_is_connected(&self) -> impl Fn(NodeId) -> bool + Send + Sync + use<> {
         let shared = Arc::downgrade(&self.shared);
         move |node| {
-            let peer = shared
-                .upgrade()
-                .and_then(|shared| shared.peer_table.find(node));
+            let peer = shared.upgrade().and_then(|shared| shared.peer_table.find(node));
             peer.is_some_and(|peer| peer.is_connected())
         }
     }

@@ -67,10 +67,8 @@ pub(crate) async fn run(
     if established.version < LINEAGE_SINCE {
         return Ok(PeerPosition::default());
     }
-    let announcement_future = timeout(
-        shared.limits.frame_deadline,
-        send_and_receive(shared, established),
-    );
+    let announcement_future =
+        timeout(shared.limits.frame_deadline, send_and_receive(shared, established));
     let timeout_error = |_| CloseReason::new(Counter::HandshakeTimeout, "no lineage in time");
     let lineage = match announcement_future.await.map_err(timeout_error)?? {
         Announcement::Disk { lineage } if !NodeBug::OldCopy.is_planted() => lineage,
@@ -110,23 +108,15 @@ async fn send_and_receive(
     let own_lineage = shared.witness.own_lineage();
     let mut frame = vec![0; PREFIX_BYTES];
     own_lineage
-        .map_or(Announcement::NoDisk, |lineage| Announcement::Disk {
-            lineage,
-        })
+        .map_or(Announcement::NoDisk, |lineage| Announcement::Disk { lineage })
         .encode(&mut frame);
     let length = (frame.len() - PREFIX_BYTES) as u32;
     frame[..PREFIX_BYTES].copy_from_slice(&length.to_le_bytes());
     // The read reports a lost connection, with its cause.
     let _ = established.send.write_all(&frame).await;
-    established
-        .frames
-        .set_limits(LINEAGE_BYTES_MAX, shared.limits.frame_deadline);
+    established.frames.set_limits(LINEAGE_BYTES_MAX, shared.limits.frame_deadline);
     let closed_error = || CloseReason::new(Counter::PeersLost, "the stream ended after the hello");
-    let frame = established
-        .frames
-        .read_one()
-        .await?
-        .ok_or_else(closed_error)?;
+    let frame = established.frames.read_one().await?.ok_or_else(closed_error)?;
     Announcement::decode(frame)
         .map_err(|error| CloseReason::new(Counter::Undecodable, error.to_string()))
 }
@@ -197,11 +187,7 @@ fn queue_position(shared: &Shared, peer: &Peer, class_index: usize, position: u6
         out.extend_from_slice(&POSITION_TAG);
         out.extend_from_slice(&position.to_le_bytes());
     });
-    if let PushResult::Queued {
-        dropped: dropped_count,
-        ..
-    } = push_result
-    {
+    if let PushResult::Queued { dropped: dropped_count, .. } = push_result {
         peer.announced_positions[class_index].store(position, Release);
         if dropped_count > 0 {
             shared.stats.add(Counter::DroppedFull, dropped_count as u64);

@@ -93,18 +93,13 @@ impl Lineage {
         let earlier_starts = self.starts().skip(forgotten_count);
         Self {
             generation: self.generation,
-            earlier_starts: earlier_starts
-                .filter(|earlier| earlier.boot < start.boot)
-                .collect(),
+            earlier_starts: earlier_starts.filter(|earlier| earlier.boot < start.boot).collect(),
             ..Self::new(start)
         }
     }
 
     fn starts(&self) -> impl DoubleEndedIterator<Item = Start> {
-        self.earlier_starts
-            .iter()
-            .copied()
-            .chain([self.current_start])
+        self.earlier_starts.iter().copied().chain([self.current_start])
     }
 
     fn start_after(&self, boot: Boot) -> Option<Start> {
@@ -113,8 +108,7 @@ impl Lineage {
 
     /// The position that `boot` has reached in this history.
     fn end_position_of(&self, boot: Boot) -> u64 {
-        self.start_after(boot)
-            .map_or(self.position, |next| next.position)
+        self.start_after(boot).map_or(self.position, |next| next.position)
     }
 
     /// Compares this claimed lineage with `witnessed_lineage`, which was seen last.
@@ -133,9 +127,8 @@ impl Lineage {
         let has_forked = self
             .starts()
             .any(|start| start.boot == last_witnessed_start.boot && start != last_witnessed_start);
-        if let Some(next_start) = self
-            .start_after(last_witnessed_start.boot)
-            .filter(|_| !has_forked)
+        if let Some(next_start) =
+            self.start_after(last_witnessed_start.boot).filter(|_| !has_forked)
         {
             return match next_start.position >= witnessed_lineage.position {
                 true => Relation::Successor,
@@ -148,9 +141,8 @@ impl Lineage {
         }
         // Two processes have continued one history, and the one that was seen may be the copy. The
         // original has written more in their last common start, or is still running in it.
-        let common_start = self
-            .starts()
-            .rfind(|start| witnessed_lineage.starts().any(|other| other == *start));
+        let common_start =
+            self.starts().rfind(|start| witnessed_lineage.starts().any(|other| other == *start));
         let Some(common_start) = common_start else {
             return Relation::Copy(Evidence::LostStart(last_witnessed_start.boot));
         };

@@ -41,18 +41,11 @@ struct WitnessedPeer {
 
 impl WitnessedPeer {
     fn new((disk, lineage): (PeerDisk, Lineage)) -> Self {
-        Self {
-            disk,
-            position: Arc::new(lineage.position.into()),
-            lineage,
-        }
+        Self { disk, position: Arc::new(lineage.position.into()), lineage }
     }
 
     fn lineage(&self) -> Lineage {
-        Lineage {
-            position: self.position.load(SeqCst),
-            ..self.lineage.clone()
-        }
+        Lineage { position: self.position.load(SeqCst), ..self.lineage.clone() }
     }
 }
 
@@ -64,19 +57,13 @@ impl Witness {
     /// Sets the stored state, before the first record is written.
     pub(crate) fn start(&self, own_lineage: Lineage, peers: Vec<(PeerDisk, Lineage)>) {
         self.position.store(own_lineage.position, SeqCst);
-        assert!(
-            self.own_lineage.set(own_lineage).is_ok(),
-            "a node starts once"
-        );
+        assert!(self.own_lineage.set(own_lineage).is_ok(), "a node starts once");
         *self.lock_peers() = peers.into_iter().map(WitnessedPeer::new).collect();
     }
 
     /// This node's lineage. `None` without a disk.
     pub(crate) fn own_lineage(&self) -> Option<Lineage> {
-        Some(Lineage {
-            position: self.position(),
-            ..self.own_lineage.get()?.clone()
-        })
+        Some(Lineage { position: self.position(), ..self.own_lineage.get()?.clone() })
     }
 
     #[inline]
@@ -101,10 +88,7 @@ impl Witness {
 
     pub(crate) fn peers(&self) -> Vec<(PeerDisk, Lineage)> {
         let peers = self.lock_peers();
-        peers
-            .iter()
-            .map(|witnessed_peer| (witnessed_peer.disk, witnessed_peer.lineage()))
-            .collect()
+        peers.iter().map(|witnessed_peer| (witnessed_peer.disk, witnessed_peer.lineage())).collect()
     }
 
     pub(crate) fn evidence(&self) -> Option<&str> {
@@ -123,9 +107,7 @@ impl Witness {
         claimed_lineage: &Lineage,
     ) -> Option<Relation> {
         let peers = self.lock_peers();
-        let witnessed_peer = peers
-            .iter()
-            .find(|witnessed_peer| witnessed_peer.disk == disk)?;
+        let witnessed_peer = peers.iter().find(|witnessed_peer| witnessed_peer.disk == disk)?;
         Some(claimed_lineage.relation_to(&witnessed_peer.lineage()))
     }
 
@@ -138,18 +120,14 @@ impl Witness {
         decide: impl FnOnce(Relation) -> Result<(), E>,
     ) -> Result<PeerPosition, E> {
         let mut peers = self.lock_peers();
-        let index = peers
-            .iter()
-            .position(|witnessed_peer| witnessed_peer.disk == disk);
+        let index = peers.iter().position(|witnessed_peer| witnessed_peer.disk == disk);
         let relation = index.map_or(Relation::Successor, |index| {
             claimed_lineage.relation_to(&peers[index].lineage())
         });
         decide(relation)?;
         let witnessed_peer = match index.map(|index| peers.remove(index)) {
             Some(witnessed_peer) if relation == Relation::Same => {
-                witnessed_peer
-                    .position
-                    .fetch_max(claimed_lineage.position, SeqCst);
+                witnessed_peer.position.fetch_max(claimed_lineage.position, SeqCst);
                 witnessed_peer
             }
             _ => WitnessedPeer::new((disk, claimed_lineage)),

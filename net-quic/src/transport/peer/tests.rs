@@ -17,11 +17,7 @@ fn roster(is_learner: bool) -> Roster {
         true => &mut members.learners,
         false => &mut members.voters,
     };
-    role_members.push(Member {
-        node: PEER,
-        disk: DiskId::default(),
-        context: bytes::Bytes::new(),
-    });
+    role_members.push(Member { node: PEER, disk: DiskId::default(), context: bytes::Bytes::new() });
     Roster::new(Index(10), members, Index(10), Standing::Initial)
 }
 
@@ -38,11 +34,7 @@ fn may_connect(
     };
     let claim = Claim::new(DiskId(2 << 64), dialing_standing);
     let admissions = Admissions::new(OwnDisk::initial(DiskId(9))).with_rosters([roster].into());
-    let policy = DiskPolicy {
-        admissions: &admissions,
-        accepted_disks,
-        bootstrap_disk: None,
-    };
+    let policy = DiskPolicy { admissions: &admissions, accepted_disks, bootstrap_disk: None };
     [false, true].map(|is_disconnected| {
         let check_result = peer_state.check_disk((PEER, &claim), &policy, is_disconnected);
         check_result.is_ok()
@@ -52,23 +44,14 @@ fn may_connect(
 #[test]
 fn a_later_disk_displaces_an_earlier_one_and_not_the_reverse() {
     let (initial, added) = (Standing::Initial, Standing::Added(Index(30)));
-    assert_eq!(
-        may_connect(roster(false), AcceptedDisks::OfMember, initial, added),
-        [true; 2]
-    );
-    assert_eq!(
-        may_connect(roster(false), AcceptedDisks::OfMember, added, initial),
-        [false; 2]
-    );
+    assert_eq!(may_connect(roster(false), AcceptedDisks::OfMember, initial, added), [true; 2]);
+    assert_eq!(may_connect(roster(false), AcceptedDisks::OfMember, added, initial), [false; 2]);
 }
 
 #[test]
 fn of_two_admitted_disks_the_connected_one_stays() {
     let joining = Standing::Joining;
-    assert_eq!(
-        may_connect(roster(true), AcceptedDisks::OfMember, joining, joining),
-        [false, true]
-    );
+    assert_eq!(may_connect(roster(true), AcceptedDisks::OfMember, joining, joining), [false, true]);
     assert_eq!(
         may_connect(roster(false), AcceptedDisks::OfGroups, joining, joining),
         [false, true]
@@ -78,12 +61,6 @@ fn of_two_admitted_disks_the_connected_one_stays() {
 #[test]
 fn accepting_any_disk_forgets_earlier_disks_but_admits_no_blank_voter() {
     let (initial, joining) = (Standing::Initial, Standing::Joining);
-    assert_eq!(
-        may_connect(roster(false), AcceptedDisks::Any, initial, initial),
-        [true; 2]
-    );
-    assert_eq!(
-        may_connect(roster(false), AcceptedDisks::Any, initial, joining),
-        [false; 2]
-    );
+    assert_eq!(may_connect(roster(false), AcceptedDisks::Any, initial, initial), [true; 2]);
+    assert_eq!(may_connect(roster(false), AcceptedDisks::Any, initial, joining), [false; 2]);
 }

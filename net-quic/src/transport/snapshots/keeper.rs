@@ -96,11 +96,7 @@ pub(super) async fn wait_for_stall(chunk_count: &AtomicU64) -> Duration {
         sleep(STALL_TIMEOUT).await;
         let current_count = chunk_count.load(Relaxed);
         // The first chunk holds the sessions; the application's state follows.
-        let timeout = if current_count <= 1 {
-            FIRST_CHUNK_TIMEOUT
-        } else {
-            STALL_TIMEOUT
-        };
+        let timeout = if current_count <= 1 { FIRST_CHUNK_TIMEOUT } else { STALL_TIMEOUT };
         if current_count != previous_count {
             (previous_count, last_progress_at) = (current_count, Instant::now());
         } else if last_progress_at.elapsed() >= timeout {
@@ -130,9 +126,7 @@ impl SnapshotKeeper for SnapshotKeeperAdapter {
                 Ok(None | Some(Err(SnapshotError::Stopped { .. }))) => {
                     // A backup may be waiting for this snapshot.
                     let stopped_message = "the replica has ended".to_owned();
-                    transfers
-                        .last_save_error
-                        .send_replace(Some(stopped_message));
+                    transfers.last_save_error.send_replace(Some(stopped_message));
                     return;
                 }
                 Ok(Some(Ok(manifest))) => Ok(manifest),
@@ -148,9 +142,7 @@ impl SnapshotKeeper for SnapshotKeeperAdapter {
                 Err(error) => {
                     transfers.state().status.not_kept += 1;
                     tracing::error!("cannot write a snapshot: {error}");
-                    transfers
-                        .last_save_error
-                        .send_replace(Some(error.to_string()));
+                    transfers.last_save_error.send_replace(Some(error.to_string()));
                     SnapshotReport::NotKept(manifest.id)
                 }
             };
@@ -236,9 +228,7 @@ impl SnapshotKeeper for SnapshotKeeperAdapter {
             }
             if is_current && !transfers.is_sending(to) {
                 let id = manifest.id;
-                transfers
-                    .reports
-                    .tell(SnapshotReport::Failed { peer: to, id });
+                transfers.reports.tell(SnapshotReport::Failed { peer: to, id });
             }
             if let Some(_retention_guard) = retention_guard {
                 drop((task_shared, transfers));

@@ -47,10 +47,8 @@ impl SnapshotTransfers {
         let Ok(mut slot) = self.partial_snapshot.try_lock() else {
             return true;
         };
-        let applied_index = self
-            .applied_index
-            .get()
-            .map_or(Index::ZERO, |applied_index| applied_index());
+        let applied_index =
+            self.applied_index.get().map_or(Index::ZERO, |applied_index| applied_index());
         let obsolete_snapshot = slot.take_if(|incoming| incoming.manifest().index <= applied_index);
         if let Some(obsolete_snapshot) = obsolete_snapshot {
             let transfers = Arc::clone(self);

@@ -152,11 +152,7 @@ impl SessionLimit {
     /// Keeps messages from `inbound` until the replica accepts them. On a dedicated host they wait.
     /// On streams that groups share they are dropped, and the protocol resends them.
     pub(crate) fn gate<I>(self: &Arc<Self>, inbound: I, tenancy: Tenancy) -> GatedInbound<I> {
-        GatedInbound {
-            inbound,
-            limit: Arc::clone(self),
-            blocks_until_open: !tenancy.is_shared(),
-        }
+        GatedInbound { inbound, limit: Arc::clone(self), blocks_until_open: !tenancy.is_shared() }
     }
 
     fn senders(&self) -> MutexGuard<'_, SortedSet<NodeId>> {
@@ -236,10 +232,7 @@ impl SnapshotTransfers {
             if limit_query == LimitQuery::Senders {
                 limit.wait_for_first_message().await;
             }
-            match self
-                .query_limit_once(limit, limit_query, &mut query_state)
-                .await?
-            {
+            match self.query_limit_once(limit, limit_query, &mut query_state).await? {
                 RoundResult::Limit(sessions_max) => return Some(sessions_max),
                 RoundResult::UnknownToPeers => return None,
                 RoundResult::Retry => sleep(QUERY_INTERVAL).await,
@@ -289,9 +282,9 @@ impl SnapshotTransfers {
         let mut have_all_responded = true;
         while let Some((node, response)) = responses.next().await {
             match response {
-                Ok(TransferMessage::Limit {
-                    sessions: Some(sessions_max),
-                }) => return usize::try_from(sessions_max).ok().map(RoundResult::Limit),
+                Ok(TransferMessage::Limit { sessions: Some(sessions_max) }) => {
+                    return usize::try_from(sessions_max).ok().map(RoundResult::Limit);
+                }
                 // The peer is joining too, or is an initial member that has applied nothing yet.
                 Ok(_) if limit_query == LimitQuery::Everyone => {}
                 Ok(_) => {
@@ -310,10 +303,8 @@ impl SnapshotTransfers {
         // them.
         let has_enough_replies = limit_query == LimitQuery::Everyone
             || 2 * query_state.declined_nodes.len() >= peer_count;
-        let has_sender_declined = query_state
-            .declined_nodes
-            .iter()
-            .any(|node| senders.contains(node));
+        let has_sender_declined =
+            query_state.declined_nodes.iter().any(|node| senders.contains(node));
         if !have_all_responded || !has_enough_replies || !has_sender_declined {
             return Some(RoundResult::Retry);
         }

@@ -39,9 +39,7 @@ impl SnapshotTransfers {
             return SortedMap::new();
         };
         let peers = nodes.into_iter();
-        let peers: Vec<_> = peers
-            .filter_map(|node| shared.peer_table.find(node))
-            .collect();
+        let peers: Vec<_> = peers.filter_map(|node| shared.peer_table.find(node)).collect();
         // Do not hold this across the wait: the endpoint closes its socket only when the last
         // reference is gone.
         drop(shared);
@@ -81,9 +79,6 @@ async fn query_peer(peer: &Peer, group: GroupId) -> SpaceResponse {
         _ => (SpaceResponse::NoResponse, CACHE_TTL),
     };
     let expires_at = Instant::now() + ttl;
-    *cached_report = Some(CachedSpaceReport {
-        response,
-        expires_at,
-    });
+    *cached_report = Some(CachedSpaceReport { response, expires_at });
     response
 }

@@ -86,65 +86,37 @@ fn a_second_offer_in_the_same_epoch_does_not_preempt_the_first() {
     let transfers = detached_transfers();
     let (snapshot, other_snapshot) = (SnapshotId(1), SnapshotId(2));
     let first_permit = transfers.accept_offer(Epoch::of_term(3), snapshot).unwrap();
-    assert!(
-        transfers
-            .accept_offer(Epoch::of_term(3), other_snapshot)
-            .is_err()
-    );
+    assert!(transfers.accept_offer(Epoch::of_term(3), other_snapshot).is_err());
     assert!(!first_permit.is_revoked());
     drop(first_permit);
-    assert!(
-        transfers
-            .accept_offer(Epoch::of_term(3), other_snapshot)
-            .is_ok()
-    );
+    assert!(transfers.accept_offer(Epoch::of_term(3), other_snapshot).is_ok());
 }
 
 #[test]
 fn a_repeated_offer_of_a_snapshot_preempts_its_earlier_transfer() {
     let transfers = detached_transfers();
-    let first_permit = transfers
-        .accept_offer(Epoch::of_term(3), SnapshotId(1))
-        .unwrap();
-    let same_epoch_permit = transfers
-        .accept_offer(Epoch::of_term(3), SnapshotId(1))
-        .unwrap();
+    let first_permit = transfers.accept_offer(Epoch::of_term(3), SnapshotId(1)).unwrap();
+    let same_epoch_permit = transfers.accept_offer(Epoch::of_term(3), SnapshotId(1)).unwrap();
     assert!(first_permit.is_revoked() && !same_epoch_permit.is_revoked());
     // Closing the old stream must not revoke the new stream's permit.
     drop(first_permit);
-    assert!(
-        transfers
-            .accept_offer(Epoch::of_term(3), SnapshotId(2))
-            .is_err()
-    );
+    assert!(transfers.accept_offer(Epoch::of_term(3), SnapshotId(2)).is_err());
 }
 
 #[test]
 fn later_leaders_snapshot_takes_precedence_and_an_earlier_one_is_rejected() {
     let transfers = detached_transfers();
-    let first_permit = transfers
-        .accept_offer(Epoch::of_term(3), SnapshotId(1))
-        .unwrap();
-    let later_epoch_permit = transfers
-        .accept_offer(Epoch::of_term(4), SnapshotId(2))
-        .unwrap();
+    let first_permit = transfers.accept_offer(Epoch::of_term(3), SnapshotId(1)).unwrap();
+    let later_epoch_permit = transfers.accept_offer(Epoch::of_term(4), SnapshotId(2)).unwrap();
     assert!(first_permit.is_revoked() && !later_epoch_permit.is_revoked());
-    assert!(
-        transfers
-            .accept_offer(Epoch::of_term(3), SnapshotId(1))
-            .is_err()
-    );
+    assert!(transfers.accept_offer(Epoch::of_term(3), SnapshotId(1)).is_err());
 }
 
 /// Otherwise a Multi-Paxos candidate would never get the snapshot of a restarted acceptor.
 #[test]
 fn a_sender_that_knows_no_leader_is_accepted_after_the_transfer_of_a_leader() {
     let transfers = detached_transfers();
-    drop(
-        transfers
-            .accept_offer(Epoch::of_term(4), SnapshotId(1))
-            .unwrap(),
-    );
+    drop(transfers.accept_offer(Epoch::of_term(4), SnapshotId(1)).unwrap());
     assert!(transfers.accept_offer(Epoch::ZERO, SnapshotId(2)).is_ok());
 }
 
@@ -153,10 +125,7 @@ fn a_sender_that_knows_no_leader_is_accepted_after_the_transfer_of_a_leader() {
 async fn a_queued_snapshot_does_not_count_as_failed() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
     let deadline = Duration::from_millis(20);
-    let limits = Limits {
-        frame_deadline: deadline,
-        ..Limits::default()
-    };
+    let limits = Limits { frame_deadline: deadline, ..Limits::default() };
     let node_1 = endpoint(&authority, 1, limits);
     let node_2 = endpoint(&authority, 2, Limits::default());
     node_1.set_members([(NodeId(2), node_2.local_address().unwrap())].into());
@@ -176,10 +145,7 @@ async fn a_queued_snapshot_does_not_count_as_failed() {
     }
     let epoch = manifest.epoch;
     let send_result = bulk::send(&shared, &transfers, NodeId(2), epoch, &manifest).await;
-    assert!(
-        matches!(send_result, Err(BulkError::Queued(_))),
-        "{send_result:?}"
-    );
+    assert!(matches!(send_result, Err(BulkError::Queued(_))), "{send_result:?}");
     transfers.finish_send(NodeId(2), manifest.id, &send_result);
     assert_eq!(transfers.state().status.failed, 0);
 }
@@ -207,11 +173,8 @@ async fn stalled_snapshots_do_not_block_messages() {
     let mut streams = Vec::new();
     for group in groups {
         let (mut stream, responses) = connection.open_bi().await.unwrap();
-        let offer = bulk::TransferMessage::Offer {
-            group,
-            epoch: Epoch::of_term(1),
-            manifest: manifest(),
-        };
+        let offer =
+            bulk::TransferMessage::Offer { group, epoch: Epoch::of_term(1), manifest: manifest() };
         bulk::write_message(&mut stream, &offer).await.unwrap();
         streams.push((stream, responses));
     }
@@ -233,10 +196,7 @@ async fn stalled_snapshots_do_not_block_messages() {
 #[tokio::test]
 async fn a_snapshot_that_is_still_being_verified_is_offered_again() {
     let authority = ClusterCa::generate(CLUSTER).unwrap();
-    let limits = Limits {
-        frame_deadline: Duration::from_secs(1),
-        ..Limits::default()
-    };
+    let limits = Limits { frame_deadline: Duration::from_secs(1), ..Limits::default() };
     let node_1 = endpoint(&authority, 1, limits);
     let node_2 = endpoint(&authority, 2, Limits::default());
     node_1.set_members([(NodeId(2), node_2.local_address().unwrap())].into());
@@ -330,21 +290,12 @@ async fn nodes_report_free_space_and_that_of_older_releases_is_unknown() {
     let requester = make_transfers(node_1, "one");
     let space_reports = requester.query_free_space([2, 3, 4, 5].map(NodeId)).await;
     let expected = [(2, Some(false)), (3, Some(true)), (4, None)];
-    assert_eq!(
-        space_reports,
-        expected
-            .map(|(node, has_space)| (NodeId(node), has_space))
-            .into()
-    );
+    assert_eq!(space_reports, expected.map(|(node, has_space)| (NodeId(node), has_space)).into());
     // An older release logs a warning for each query, and hundreds of groups may ask.
     let other_requester = group_transfers_in(GroupId(9), &dir.join("nine"), node_1);
     let _ = other_requester.query_free_space([NodeId(4)]).await;
     let repeated_reports = other_requester.query_free_space([NodeId(4)]).now_or_never();
-    assert_eq!(
-        repeated_reports,
-        Some([(NodeId(4), None)].into()),
-        "it is asked again"
-    );
+    assert_eq!(repeated_reports, Some([(NodeId(4), None)].into()), "it is asked again");
 }
 
 /// For example after a leader change, when no other offer replaces the partial snapshot.
@@ -353,14 +304,8 @@ async fn partial_snapshot_is_removed_once_the_log_has_caught_up() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let store = SnapshotStore::open(Arc::new(RealFileSystem), dir, CLUSTER).unwrap();
-    let transfers = Arc::new(SnapshotTransfers {
-        store: Arc::new(store),
-        ..detached_transfers()
-    });
-    let manifest = Manifest {
-        size: 100,
-        ..manifest()
-    };
+    let transfers = Arc::new(SnapshotTransfers { store: Arc::new(store), ..detached_transfers() });
+    let manifest = Manifest { size: 100, ..manifest() };
     let incoming = transfers.store.receive(&manifest).unwrap();
     *transfers.partial_snapshot.lock().await = incoming;
     transfers.record_receive_progress(NodeId(1), &manifest, 0);
@@ -430,10 +375,7 @@ async fn response_that_is_no_longer_awaited_does_not_count_as_a_lost_snapshot() 
     let _second_subscriber = tracing::Dispatch::new(WarningCounter(Arc::clone(&warning_count)));
     let request = bulk::TransferMessage::AskLimit { group: GroupId(0) };
     let query = || bulk::query(&connection, &request, Duration::from_secs(20));
-    assert!(
-        query().now_or_never().is_none(),
-        "the response came immediately"
-    );
+    assert!(query().now_or_never().is_none(), "the response came immediately");
     // Queries are handled in order.
     let second_response = query().await;
     assert!(matches!(second_response, Err(BulkError::Refused(_))));
@@ -453,10 +395,7 @@ async fn a_joining_node_learns_the_session_limit_unless_its_peers_run_older_rele
     let inbound = limit.gate(MessageRecorder(delivered_tx.clone()), Tenancy::Shared);
     inbound.receive(NodeId(2), 1, 1).await;
     assert!(delivered_rx.try_recv().is_err(), "it would apply entries");
-    assert_eq!(
-        joining_node.query_limit(&limit, LimitQuery::Everyone).await,
-        None
-    );
+    assert_eq!(joining_node.query_limit(&limit, LimitQuery::Everyone).await, None);
 
     let known_limit = SessionLimit::new(Arc::new(7.into()), true);
     make_transfers(node_2, "two").register_limit(Arc::new(known_limit));
@@ -467,10 +406,7 @@ async fn a_joining_node_learns_the_session_limit_unless_its_peers_run_older_rele
     limit.adopt(7);
     receive_task.await.unwrap();
     inbound.receive(NodeId(2), 3, 1).await;
-    assert_eq!(
-        (delivered_rx.try_recv(), delivered_rx.try_recv()),
-        (Ok(2), Ok(3))
-    );
+    assert_eq!((delivered_rx.try_recv(), delivered_rx.try_recv()), (Ok(2), Ok(3)));
 }
 
 /// A multi-group node rejects the query until its application has started the group, and all nodes
@@ -497,21 +433,12 @@ async fn a_node_that_rejected_the_limit_query_is_retried_once_it_runs_the_group(
     inbound.receive(NodeId(2), 1, 1).await;
     let response = joining_node.query_limit_once(&limit, LimitQuery::Everyone, &mut query_state);
     assert_eq!(response.await, Some(limit::RoundResult::Retry));
-    assert!(
-        query_state.declined_nodes.is_empty(),
-        "it no longer rejects the query"
-    );
+    assert!(query_state.declined_nodes.is_empty(), "it no longer rejects the query");
     let peer_limit = joining_node.query_limit(&limit, LimitQuery::Senders).await;
     assert_eq!(peer_limit, None, "the group has not begun");
     initial_limit.confirm();
-    assert_eq!(
-        joining_node.query_limit(&limit, LimitQuery::Senders).await,
-        Some(7)
-    );
-    assert_eq!(
-        joining_node.query_limit(&limit, LimitQuery::Everyone).await,
-        Some(7)
-    );
+    assert_eq!(joining_node.query_limit(&limit, LimitQuery::Senders).await, Some(7));
+    assert_eq!(joining_node.query_limit(&limit, LimitQuery::Everyone).await, Some(7));
 }
 
 /// Two initial members may start together long after the others.
@@ -527,16 +454,8 @@ async fn an_initial_member_keeps_asking_while_a_majority_may_know_the_limit() {
     let initial_member = make_transfers(node_1, "one");
     let limit = new_limit(false);
     let (delivered_tx, _delivered_rx) = mpsc::unbounded_channel();
-    limit
-        .gate(MessageRecorder(delivered_tx), Tenancy::Shared)
-        .receive(NodeId(2), 1, 1)
-        .await;
-    assert_eq!(
-        initial_member
-            .query_limit(&limit, LimitQuery::Senders)
-            .await,
-        Some(7)
-    );
+    limit.gate(MessageRecorder(delivered_tx), Tenancy::Shared).receive(NodeId(2), 1, 1).await;
+    assert_eq!(initial_member.query_limit(&limit, LimitQuery::Senders).await, Some(7));
 }
 
 #[derive(Clone)]

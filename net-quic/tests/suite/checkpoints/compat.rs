@@ -22,10 +22,7 @@ fn create_old_cluster() -> (TempDir, ClusterDir) {
 /// Starts the only host of `cluster`, and returns the result of a command in each group.
 async fn increment_groups(cluster: &ClusterDir, states: &[Counter; 2]) -> [Bytes; 2] {
     let (host, _replicas) = start_host(cluster, states).await;
-    let counts = [
-        increment_group(cluster, 1).await,
-        increment_group(cluster, 2).await,
-    ];
+    let counts = [increment_group(cluster, 1).await, increment_group(cluster, 2).await];
     host.shutdown().await;
     counts
 }
@@ -38,9 +35,7 @@ async fn released_functions_restore_one_group() {
     let backup = operator.backup(&backup_file, &options).await.unwrap();
 
     let (new_dir, addresses) = (backup_file.with_extension("restored"), free_addresses(1));
-    assert_stopped(recovery::restore_unless::<Raft>(
-        &CANCELLED, &backup, &new_dir, &addresses,
-    ));
+    assert_stopped(recovery::restore_unless::<Raft>(&CANCELLED, &backup, &new_dir, &addresses));
     let new_cluster = recovery::restore::<Raft>(&backup, &new_dir, &addresses).unwrap();
     assert_eq!(start_and_increment::<Raft>(&new_cluster).await, 11);
 }
@@ -54,10 +49,7 @@ async fn released_functions_restore_many_groups() {
     }
     let (operator, options) = (old_cluster.operator().unwrap(), BackupOptions::default());
     let backup_file = dir.path().join("backup");
-    let backup = operator
-        .backup_groups(&backup_file, &options)
-        .await
-        .unwrap();
+    let backup = operator.backup_groups(&backup_file, &options).await.unwrap();
     host.shutdown().await;
 
     let (new_dir, addresses) = (dir.path().join("new"), free_addresses(1));
@@ -65,10 +57,7 @@ async fn released_functions_restore_many_groups() {
         &CANCELLED, &backup, &new_dir, &addresses,
     ));
     let new_cluster = recovery::restore_groups::<Raft>(&backup, &new_dir, &addresses).unwrap();
-    assert_eq!(
-        increment_groups(&new_cluster, &Default::default()).await,
-        ["2", "3"]
-    );
+    assert_eq!(increment_groups(&new_cluster, &Default::default()).await, ["2", "3"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -81,9 +70,7 @@ async fn released_functions_recover_one_group() {
     let survivor = Survivor::read::<Raft>(&old_cluster.data(NodeId(1))).unwrap();
 
     let (new_dir, addresses) = (dir.path().join("from-log"), free_addresses(1));
-    assert_stopped(recovery::recover_unless::<Raft>(
-        &CANCELLED, &survivor, &new_dir, &addresses,
-    ));
+    assert_stopped(recovery::recover_unless::<Raft>(&CANCELLED, &survivor, &new_dir, &addresses));
     let new_cluster = recovery::recover::<Raft>(&survivor, &new_dir, &addresses).unwrap();
     assert_eq!(start_and_increment::<Raft>(&new_cluster).await, 3);
 
@@ -106,10 +93,7 @@ async fn released_functions_recover_many_groups() {
         &CANCELLED, &survivors, &new_dir, &addresses,
     ));
     let new_cluster = recovery::recover_groups::<Raft>(&survivors, &new_dir, &addresses).unwrap();
-    assert_eq!(
-        increment_groups(&new_cluster, &Default::default()).await,
-        ["2", "2"]
-    );
+    assert_eq!(increment_groups(&new_cluster, &Default::default()).await, ["2", "2"]);
 
     // Group 1 has lost a state that its log does not need. The state of group 2 is ahead of its log.
     let open_state = |survivor: &Survivor| {
@@ -125,8 +109,5 @@ async fn released_functions_recover_many_groups() {
         &survivors, open_state, &new_dir, &addresses,
     )
     .unwrap();
-    assert_eq!(
-        increment_groups(&new_cluster, &Default::default()).await,
-        ["2", "3"]
-    );
+    assert_eq!(increment_groups(&new_cluster, &Default::default()).await, ["2", "3"]);
 }

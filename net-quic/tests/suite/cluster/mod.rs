@@ -90,19 +90,10 @@ pub fn start(config: EndpointConfig) -> Node {
     let endpoint = Endpoint::bind(config).expect("a free port");
     let (message_tx, inbox) = mpsc::channel(1024);
     let (unreachable_tx, unreachable_rx) = mpsc::unbounded_channel();
-    let inbound = Inbox {
-        messages: message_tx,
-        unreachable_tx,
-    };
+    let inbound = Inbox { messages: message_tx, unreachable_tx };
     let peers = endpoint.peers(GROUP, inbound);
     let address = endpoint.local_address().expect("bound");
-    Node {
-        endpoint,
-        peers,
-        inbox,
-        unreachable_rx,
-        address,
-    }
+    Node { endpoint, peers, inbox, unreachable_rx, address }
 }
 
 pub fn node(ca: &ClusterCa, id: u16, boot: u32) -> Node {
@@ -112,10 +103,8 @@ pub fn node(ca: &ClusterCa, id: u16, boot: u32) -> Node {
 
 /// Gives each node the addresses of the others. The nodes have IDs 1, 2, … in this order.
 pub fn exchange_addresses(nodes: &[&Node]) {
-    let members: BTreeMap<NodeId, SocketAddr> = (1..)
-        .map(NodeId)
-        .zip(nodes.iter().map(|node| node.address))
-        .collect();
+    let members: BTreeMap<NodeId, SocketAddr> =
+        (1..).map(NodeId).zip(nodes.iter().map(|node| node.address)).collect();
     for node in nodes {
         node.endpoint.set_members(members.clone());
     }
@@ -171,15 +160,7 @@ impl Gateway for Echo {
 
 pub fn client(ca: &ClusterCa, role: Role, nodes: &[&Node]) -> Client {
     let identity = ca.issue(role).expect("issued");
-    let addresses = (1..)
-        .map(NodeId)
-        .zip(nodes.iter().map(|node| node.address))
-        .collect();
-    Client::connect(
-        addresses,
-        &identity,
-        Limits::default(),
-        None::<&LinkControl>,
-    )
-    .expect("a free port")
+    let addresses = (1..).map(NodeId).zip(nodes.iter().map(|node| node.address)).collect();
+    Client::connect(addresses, &identity, Limits::default(), None::<&LinkControl>)
+        .expect("a free port")
 }

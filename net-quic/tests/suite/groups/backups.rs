@@ -42,10 +42,7 @@ async fn a_backup_ends_when_the_application_panics_meanwhile() {
     let (started_tx, started_rx) = mpsc::channel();
     let (panic_tx, panic_rx) = mpsc::channel();
     let settings = ReplicaSettings::<Raft>::new(GroupId(1), [NodeId(1)]);
-    let machine = PanickingMachine {
-        started_tx,
-        panic_rx,
-    };
+    let machine = PanickingMachine { started_tx, panic_rx };
     let replica = hosts.hosts[&1].start_replica(settings, Limits::default(), machine);
     let replica = replica.await.unwrap();
     let addresses = [(NodeId(1), hosts.addresses[&NodeId(1)])];
@@ -54,10 +51,7 @@ async fn a_backup_ends_when_the_application_panics_meanwhile() {
     let mut session = open_session(&client, 1).await;
     session.call("first").await.unwrap();
     let second_call = tokio::spawn(async move { session.call("second").await });
-    until("the second command is applied", || {
-        started_rx.try_recv().is_ok()
-    })
-    .await;
+    until("the second command is applied", || started_rx.try_recv().is_ok()).await;
 
     let backup_file = hosts.dir.scratch("a.backup");
     let mut backup = pin!(replica.backup(&backup_file));

@@ -29,9 +29,7 @@ fn the_example_ends_with_a_message_when_its_disk_fails() {
     // With the signal ignored, a write beyond the file size limit returns an error.
     let mut shell = Command::new("sh");
     shell.args(["-c", "trap '' XFSZ; exec \"$@\"", "sh"]);
-    shell
-        .arg(node_command.get_program())
-        .args(node_command.get_args());
+    shell.arg(node_command.get_program()).args(node_command.get_args());
     let mut failing_node = shell.stderr(Stdio::piped()).spawn().unwrap();
     // Drain the log output, or the node would block on the pipe.
     let stderr = failing_node.stderr.take().unwrap();
@@ -44,15 +42,10 @@ fn the_example_ends_with_a_message_when_its_disk_fails() {
     }
     processes.run(NodeId(3));
     let usage_error = processes.ask(&["get", "100"]).unwrap_err();
-    assert!(
-        usage_error.starts_with("usage: many_groups"),
-        "{usage_error}"
-    );
+    assert!(usage_error.starts_with("usage: many_groups"), "{usage_error}");
 
     let pid = failing_node.id().to_string();
-    let prlimit_status = Command::new("prlimit")
-        .args(["--fsize=0", "--pid", &pid])
-        .status();
+    let prlimit_status = Command::new("prlimit").args(["--fsize=0", "--pid", &pid]).status();
     assert!(prlimit_status.unwrap().success());
     let started_at = Instant::now();
     while failing_node.try_wait().unwrap().is_none()
@@ -75,10 +68,7 @@ async fn a_group_that_the_example_cannot_start_leaves_the_others_serving() {
     let processes = Processes::new(example("net-quic", "many_groups"), dir.clone(), 3);
     let mut node_1_command = processes.command(&["run", "1"]);
     let addresses = node_1_command.get_args().nth(1).unwrap().to_str().unwrap();
-    let addresses: Vec<_> = addresses
-        .split(',')
-        .map(|address| address.parse().unwrap())
-        .collect();
+    let addresses: Vec<_> = addresses.split(',').map(|address| address.parse().unwrap()).collect();
     let cluster = ClusterDir::open_or_create(&dir, &addresses).unwrap();
     // Node 1 has lost its promises in group 7, so it may not bootstrap that group again.
     let settings = cluster.host_settings(NodeId(1)).unwrap();

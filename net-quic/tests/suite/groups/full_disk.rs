@@ -36,14 +36,8 @@ impl<A: LogProtocol> FaultyDiskCluster<A> {
         let (mut files, mut hosts, mut replicas) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
         for node in INITIAL_MEMBERS {
             let mut settings = dir.host_settings(node).unwrap();
-            let options = Options {
-                segment_bytes: 256 << 10,
-                ..Options::default()
-            };
-            settings.durability = Durability::Fsync {
-                dir: dir.data(node),
-                options,
-            };
+            let options = Options { segment_bytes: 256 << 10, ..Options::default() };
+            settings.durability = Durability::Fsync { dir: dir.data(node), options };
             let disk: &mut FaultyFiles = files.entry(node).or_default();
             settings.files = Arc::new(disk.clone());
             let host = Host::start(settings).await.unwrap();
@@ -81,9 +75,7 @@ async fn check_full_leader_transfers_leadership<A: LogProtocol>() {
     for group in GROUPS {
         sessions.push(open_session(&cluster.client, group).await);
         let operator = cluster.operator.group(GroupId(group));
-        let transfer_result = operator
-            .transfer_leadership(Some(full_node), WAIT_LIMIT)
-            .await;
+        let transfer_result = operator.transfer_leadership(Some(full_node), WAIT_LIMIT).await;
         assert_eq!(transfer_result, Ok(full_node));
     }
     cluster.files[&full_node].fail_preallocation();
@@ -116,19 +108,14 @@ async fn check_reads_succeed_with_full_disks<A: LogProtocol>() {
     let cluster = FaultyDiskCluster::<A>::start().await;
     let mut read_session = open_session(&cluster.client, GROUPS[0]).await;
     let mut write_session = open_session(&cluster.client, GROUPS[0]).await;
-    cluster
-        .files
-        .values()
-        .for_each(FaultyFiles::fail_preallocation);
+    cluster.files.values().for_each(FaultyFiles::fail_preallocation);
     let writes = async {
         while write_session.call(large_command()).await.is_ok() {}
         std::future::pending().await
     };
     // The disks fill at different entries, and writes stop once a majority is full.
     let are_majority_and_leader_full = || {
-        let full_nodes = INITIAL_MEMBERS
-            .into_iter()
-            .filter(|node| cluster.is_full(*node));
+        let full_nodes = INITIAL_MEMBERS.into_iter().filter(|node| cluster.is_full(*node));
         let replica = &cluster.replicas[&(GROUPS[0], INITIAL_MEMBERS[0])];
         let leader = replica.progress().leadership.leader;
         full_nodes.count() > 1 && leader.is_some_and(|leader| cluster.is_full(leader))

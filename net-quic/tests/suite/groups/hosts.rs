@@ -123,10 +123,7 @@ impl Hosts {
         let group = settings.group.0;
         let host = &self.hosts[&id];
         // Each group has its own snapshots.
-        let limits = Limits {
-            snapshot_bytes: 30,
-            ..Limits::default()
-        };
+        let limits = Limits { snapshot_bytes: 30, ..Limits::default() };
         let start_future = host.start_replica(settings, limits, Sum::default());
         self.replicas.insert((id, group), start_future.await?);
         Ok(())
@@ -152,10 +149,7 @@ impl Hosts {
             for id in 1..=3 {
                 let (release_tx, release_rx) = mpsc::channel();
                 release_senders.push(release_tx);
-                let machine = Sum {
-                    release_rx: Some(release_rx),
-                    ..Sum::default()
-                };
+                let machine = Sum { release_rx: Some(release_rx), ..Sum::default() };
                 let settings = ReplicaSettings::new(GroupId(group), INITIAL_MEMBERS);
                 let replica = self.hosts[&id].start_replica(settings, Limits::default(), machine);
                 let replica = replica.await.unwrap();
@@ -179,11 +173,7 @@ impl Hosts {
 }
 
 pub async fn open_session(client: &Client, group: u32) -> Session {
-    client
-        .group(GroupId(group))
-        .session(WAIT_LIMIT)
-        .await
-        .unwrap()
+    client.group(GroupId(group)).session(WAIT_LIMIT).await.unwrap()
 }
 
 /// Adds `number` and returns the sum.

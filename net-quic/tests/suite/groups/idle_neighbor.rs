@@ -19,10 +19,7 @@ const BUSY_GROUP: u32 = 2;
 
 async fn start_replica(host: &Host, group: u32, snapshot_bytes: usize) -> ReplicaNode<Raft> {
     let settings = ReplicaSettings::new(GroupId(group), [NODE]);
-    let limits = Limits {
-        snapshot_bytes,
-        ..Limits::default()
-    };
+    let limits = Limits { snapshot_bytes, ..Limits::default() };
     let start_future = host.start_replica(settings, limits, Sum::default());
     start_future.await.unwrap()
 }
@@ -37,11 +34,7 @@ async fn a_quiet_group_does_not_pin_the_shared_log() {
         let mut settings = cluster.host_settings(NODE).unwrap();
         settings.durability = Durability::Fsync {
             dir: dir.clone(),
-            options: Options {
-                segment_bytes: 64 << 10,
-                reclaim_segments: 2,
-                ..Options::default()
-            },
+            options: Options { segment_bytes: 64 << 10, reclaim_segments: 2, ..Options::default() },
         };
         settings
     };

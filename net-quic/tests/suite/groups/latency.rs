@@ -30,9 +30,7 @@ async fn measure_round(sessions: &mut [Session], initial_sum: u64) -> Vec<Durati
         }
         latencies
     };
-    let mut latencies = join_all(sessions.iter_mut().map(measure_session))
-        .await
-        .concat();
+    let mut latencies = join_all(sessions.iter_mut().map(measure_session)).await.concat();
     latencies.sort_unstable();
     latencies
 }
@@ -45,10 +43,7 @@ async fn call_forever(mut session: Session, command: Option<&'static str>) {
     session.patience = SHORT_TIMEOUT / 50;
     loop {
         let response = session.call(command).await;
-        assert!(
-            response.is_err() || command == "lag",
-            "{command}: {response:?}"
-        );
+        assert!(response.is_err() || command == "lag", "{command}: {response:?}");
     }
 }
 
@@ -66,36 +61,26 @@ async fn healthy_groups_execute_every_call_beside_one_that_hangs_panics_or_lags(
         for (command, latencies_by_round) in FAULT_COMMANDS.into_iter().zip(&mut latencies_by_fault)
         {
             faulty_group += 1;
-            let release_senders = hosts
-                .start_blockable_groups(faulty_group..=faulty_group)
-                .await;
+            let release_senders = hosts.start_blockable_groups(faulty_group..=faulty_group).await;
             let callers =
                 join_all((0..FAULTY_GROUP_CALLERS).map(|_| open_session(&client, faulty_group)))
                     .await;
-            let callers = callers
-                .into_iter()
-                .map(|session| call_forever(session, command));
+            let callers = callers.into_iter().map(|session| call_forever(session, command));
             let latencies = tokio::select! {
                 round_latencies = measure_round(&mut sessions, completed_call_count) => round_latencies,
                 _ = join_all(callers) => unreachable!("they never return"),
             };
-            latencies_by_round.push([
-                latencies[latencies.len() * 99 / 100],
-                latencies[latencies.len() - 1],
-            ]);
+            latencies_by_round
+                .push([latencies[latencies.len() * 99 / 100], latencies[latencies.len() - 1]]);
             completed_call_count += CALLS_PER_ROUND;
             drop(release_senders);
-            hosts
-                .replicas
-                .retain(|(_, replica_group), _| *replica_group != faulty_group);
+            hosts.replicas.retain(|(_, replica_group), _| *replica_group != faulty_group);
         }
     }
     for (command, latencies_by_round) in FAULT_COMMANDS.into_iter().zip(latencies_by_fault) {
         let [p99, max_latency] = [0, 1].map(|statistic_index| {
-            let mut samples: Vec<_> = latencies_by_round
-                .iter()
-                .map(|round| round[statistic_index])
-                .collect();
+            let mut samples: Vec<_> =
+                latencies_by_round.iter().map(|round| round[statistic_index]).collect();
             samples.sort_unstable();
             samples[round_count / 2]
         });

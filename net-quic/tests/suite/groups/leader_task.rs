@@ -73,24 +73,16 @@ async fn a_task_moves_with_the_leader_of_its_group_and_stops_with_its_replica() 
         supervisors.push((*group, tasks_by_group[*group as usize - 1].spawn(replica)));
     }
     let group_1_replica = |node: NodeId| &hosts.replicas[&(node.0, 1)];
-    let (leader, epoch) = tasks_by_group[0]
-        .wait_for_single_task(Epoch::ZERO, group_1_replica)
-        .await;
+    let (leader, epoch) =
+        tasks_by_group[0].wait_for_single_task(Epoch::ZERO, group_1_replica).await;
 
     let operator = hosts.client(Role::Operator).group(GroupId(1));
     let target = Some(NodeId(leader.0 % 3 + 1));
     // On a loaded machine a transfer can time out. Any later epoch will do.
-    let transfer = async {
-        while operator
-            .transfer_leadership(target, WAIT_LIMIT)
-            .await
-            .is_err()
-        {}
-    };
+    let transfer =
+        async { while operator.transfer_leadership(target, WAIT_LIMIT).await.is_err() {} };
     timeout(WAIT_LIMIT, transfer).await.unwrap();
-    tasks_by_group[0]
-        .wait_for_single_task(epoch, group_1_replica)
-        .await;
+    tasks_by_group[0].wait_for_single_task(epoch, group_1_replica).await;
 
     hosts.replicas.retain(|(_, group), _| *group != 1);
     for (_, supervisor) in supervisors.into_iter().filter(|(group, _)| *group == 1) {
@@ -98,9 +90,7 @@ async fn a_task_moves_with_the_leader_of_its_group_and_stops_with_its_replica() 
     }
     assert!(tasks_by_group[0].0.lock().unwrap().is_empty());
     let group_2_replica = |node: NodeId| &hosts.replicas[&(node.0, 2)];
-    tasks_by_group[1]
-        .wait_for_single_task(Epoch::ZERO, group_2_replica)
-        .await;
+    tasks_by_group[1].wait_for_single_task(Epoch::ZERO, group_2_replica).await;
 }
 
 /// A Multi-Paxos election appends no entry, and the task must not wait for a client's command.
@@ -109,9 +99,7 @@ async fn a_task_starts_in_an_idle_multi_paxos_group() {
     let mut cluster = TestCluster::<MultiPaxos, _>::start(1, |_, _| Sum::default()).await;
     let tasks = RunningTasks::default();
     let supervisor = tasks.spawn(cluster.node(NodeId(1)));
-    tasks
-        .wait_for_single_task(Epoch::ZERO, |node| cluster.node(node))
-        .await;
+    tasks.wait_for_single_task(Epoch::ZERO, |node| cluster.node(node)).await;
     cluster.stop(NodeId(1)).await;
     timeout(WAIT_LIMIT, supervisor).await.unwrap().unwrap();
     assert!(tasks.0.lock().unwrap().is_empty());

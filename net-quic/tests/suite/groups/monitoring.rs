@@ -51,32 +51,20 @@ async fn a_host_shows_that_its_disk_is_full() {
     let start_future = host.start_replica(settings, Limits::default(), Sum::default());
     let replica = start_future.await.unwrap();
     replica.wait_until_ready().await.unwrap();
-    let identity = single_host
-        .cluster
-        .authority()
-        .issue(Role::Operator)
-        .unwrap();
+    let identity = single_host.cluster.authority().issue(Role::Operator).unwrap();
     let addresses = [(NODE, host.address())].into();
     let limits = net_quic::Limits::default();
     let operator = Client::connect(addresses, &identity, limits, None).unwrap();
     let wait_for_disk_full_flag = async |is_full: bool| {
         let field = format!("\"disk_full\":{is_full}");
-        let poll_until_reported = async {
-            while !operator
-                .inspect(NODE, WAIT_LIMIT)
-                .await
-                .unwrap()
-                .contains(&field)
-            {}
-        };
+        let poll_until_reported =
+            async { while !operator.inspect(NODE, WAIT_LIMIT).await.unwrap().contains(&field) {} };
         let wait_result = timeout(WAIT_LIMIT, poll_until_reported).await;
         assert!(wait_result.is_ok(), "it never shows {field}");
     };
     wait_for_disk_full_flag(false).await;
     single_host.files.set_full(true);
-    let call = replica
-        .handle()
-        .call(ClientId(1), Sequence(0), Bytes::new());
+    let call = replica.handle().call(ClientId(1), Sequence(0), Bytes::new());
     wait_for_disk_full_flag(true).await;
     single_host.files.set_full(false);
     wait_for_disk_full_flag(false).await;
@@ -91,10 +79,7 @@ async fn a_host_shows_that_its_disk_is_full() {
 async fn a_host_without_groups_shows_when_its_certificate_expires() {
     let hosts = Hosts::start().await;
     let metrics = hosts.hosts[&1].metrics();
-    assert!(
-        metrics.contains("\nconsensus_certificate_expiry_timestamp_seconds "),
-        "{metrics}"
-    );
+    assert!(metrics.contains("\nconsensus_certificate_expiry_timestamp_seconds "), "{metrics}");
 }
 
 /// Otherwise a load balancer would stop routing to its other groups, and an alert would never

@@ -38,12 +38,9 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
             let settings = cluster.host_settings(node).unwrap();
             let host = cluster.start_host(settings).await.unwrap();
             for group in groups {
-                let replica = start_replica(
-                    &cluster,
-                    &host,
-                    ReplicaSettings::new(group, INITIAL_MEMBERS),
-                )
-                .await;
+                let replica =
+                    start_replica(&cluster, &host, ReplicaSettings::new(group, INITIAL_MEMBERS))
+                        .await;
                 replicas.insert((node, group), replica);
             }
             hosts.insert(node, host);
@@ -79,12 +76,8 @@ fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
         let host = cluster.start_host(settings).await.unwrap();
         // The program starts as usual.
         for group in groups {
-            let replica = start_replica(
-                &cluster,
-                &host,
-                ReplicaSettings::new(group, INITIAL_MEMBERS),
-            )
-            .await;
+            let replica =
+                start_replica(&cluster, &host, ReplicaSettings::new(group, INITIAL_MEMBERS)).await;
             replicas.insert((node_3, group), replica);
         }
         retry_change(|time_left| group_operator.promote(node_3, time_left)).await;
@@ -169,9 +162,7 @@ fn a_host_in_memory_does_not_vote_again_after_a_restart() {
         assert_eq!(add(&mut session, 1).await, 2);
         // The next leader needs another node's vote.
         let group_client = client.group(GROUP);
-        let transfer_result = group_client
-            .transfer_leadership(Some(node_2), WAIT_LIMIT)
-            .await;
+        let transfer_result = group_client.transfer_leadership(Some(node_2), WAIT_LIMIT).await;
         assert_eq!(transfer_result, Ok(node_2));
         let (replica, host) = hosts.remove(&node_2).unwrap();
         drop(replica);
@@ -225,12 +216,8 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
     for node in INITIAL_MEMBERS {
         let settings = cluster.host_settings(node).unwrap();
         let host = cluster.start_host(settings).await.unwrap();
-        let replica = start_replica(
-            &cluster,
-            &host,
-            ReplicaSettings::new(GROUP, INITIAL_MEMBERS),
-        )
-        .await;
+        let replica =
+            start_replica(&cluster, &host, ReplicaSettings::new(GROUP, INITIAL_MEMBERS)).await;
         hosts.insert(node, (replica, host));
     }
     let mut session = open_session(&cluster.client().unwrap(), GROUP.0).await;
@@ -241,20 +228,13 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
     let node = NodeId(4);
     let identity = ClusterCa::load(dir).unwrap().issue(Role::Node(node));
     let credential_files = (dir.join("node-4.pem"), dir.join("node-4.key"));
-    identity
-        .unwrap()
-        .save(&credential_files.0, &credential_files.1)
-        .unwrap();
+    identity.unwrap().save(&credential_files.0, &credential_files.1).unwrap();
     let mut settings = cluster.host_settings(node).unwrap();
     node::init(&cluster.data(node), settings.cluster, node).unwrap();
     settings.listen = Some(node_4_address);
     let host = cluster.start_host(settings).await.unwrap();
-    let replica = start_replica(
-        &cluster,
-        &host,
-        ReplicaSettings::joining(GROUP, INITIAL_MEMBERS),
-    )
-    .await;
+    let replica =
+        start_replica(&cluster, &host, ReplicaSettings::joining(GROUP, INITIAL_MEMBERS)).await;
     let new_member = member(node, replica.disk(), node_4_address);
     retry_change(|time_left| operator.add_learner(new_member.clone(), time_left)).await;
     retry_change(|time_left| operator.promote(node, time_left)).await;
@@ -270,17 +250,10 @@ async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
     let disk = node::init(&cluster.data(node), settings.cluster, node).unwrap();
     let new_member = member(node, disk, cluster.address(NodeId(3)));
     retry_change(|time_left| operator.readmit(new_member.clone(), time_left)).await;
-    until("the port is free", || {
-        UdpSocket::bind(cluster.address(NodeId(3))).is_ok()
-    })
-    .await;
+    until("the port is free", || UdpSocket::bind(cluster.address(NodeId(3))).is_ok()).await;
     let host = cluster.start_host(settings).await.unwrap();
-    let replica = start_replica(
-        &cluster,
-        &host,
-        ReplicaSettings::joining(GROUP, INITIAL_MEMBERS),
-    )
-    .await;
+    let replica =
+        start_replica(&cluster, &host, ReplicaSettings::joining(GROUP, INITIAL_MEMBERS)).await;
     retry_change(|time_left| operator.promote(node, time_left)).await;
     hosts.insert(node, (replica, host));
 
@@ -322,18 +295,11 @@ async fn a_host_that_missed_a_disk_replacement_follows_the_leader_on_the_new_dis
     hosts.start_groups(groups.map(|group| group.0)).await;
     add_node_4(&mut hosts, groups).await;
     for group in groups {
-        until("node 1 knows the first disk", || {
-            knows_current_disk(&hosts, group)
-        })
-        .await;
+        until("node 1 knows the first disk", || knows_current_disk(&hosts, group)).await;
         // A quorum is three of four, so this node has to store and acknowledge the command.
         let replica_3 = hosts.replicas.remove(&(3, group.0)).unwrap();
         replica_3.shutdown().await.unwrap();
-        add(
-            &mut open_session(&hosts.client(Role::Client), group.0).await,
-            1,
-        )
-        .await;
+        add(&mut open_session(&hosts.client(Role::Client), group.0).await, 1).await;
         let settings = ReplicaSettings::new(group, INITIAL_MEMBERS);
         hosts.try_start_replica(3, settings).await.unwrap();
     }

@@ -19,51 +19,25 @@ fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
         let mut hosts = Hosts::start().await;
         hosts.start_groups([7, 8]).await;
         let (client, operator) = (hosts.client(Role::Client), hosts.client(Role::Operator));
-        let (mut session_7, mut session_8) = (
-            open_session(&client, 7).await,
-            open_session(&client, 8).await,
-        );
-        assert_eq!(
-            (add(&mut session_7, 1).await, add(&mut session_8, 2).await),
-            (1, 2)
-        );
+        let (mut session_7, mut session_8) =
+            (open_session(&client, 7).await, open_session(&client, 8).await);
+        assert_eq!((add(&mut session_7, 1).await, add(&mut session_8, 2).await), (1, 2));
 
         hosts.hosts[&3].remove(GROUP).await.unwrap();
         hosts.replicas.remove(&(3, 7));
-        assert!(
-            hosts.hosts[&3]
-                .groups()
-                .iter()
-                .all(|hosted_group| hosted_group.group != GROUP)
-        );
-        let restart_result = hosts
-            .try_start_replica(3, ReplicaSettings::new(GROUP, INITIAL_MEMBERS))
-            .await;
-        assert!(
-            matches!(restart_result, Err(StartError::Removed { .. })),
-            "{restart_result:?}"
-        );
+        assert!(hosts.hosts[&3].groups().iter().all(|hosted_group| hosted_group.group != GROUP));
+        let restart_result =
+            hosts.try_start_replica(3, ReplicaSettings::new(GROUP, INITIAL_MEMBERS)).await;
+        assert!(matches!(restart_result, Err(StartError::Removed { .. })), "{restart_result:?}");
         let join_settings = || ReplicaSettings::joining(GROUP, INITIAL_MEMBERS);
         hosts.try_start_replica(3, join_settings()).await.unwrap();
-        hosts
-            .replicas
-            .remove(&(2, 7))
-            .unwrap()
-            .shutdown()
-            .await
-            .unwrap();
+        hosts.replicas.remove(&(2, 7)).unwrap().shutdown().await.unwrap();
         session_7.patience = Duration::from_secs(2);
-        assert!(
-            session_7.call("1").await.is_err(),
-            "one node of three has decided"
-        );
+        assert!(session_7.call("1").await.is_err(), "one node of three has decided");
         assert_eq!(add(&mut session_8, 1).await, 3);
 
         // The group adds it under its new identity, which differs from its disk ID.
-        hosts
-            .try_start_replica(2, ReplicaSettings::new(GROUP, INITIAL_MEMBERS))
-            .await
-            .unwrap();
+        hosts.try_start_replica(2, ReplicaSettings::new(GROUP, INITIAL_MEMBERS)).await.unwrap();
         session_7.patience = WAIT_LIMIT;
         let response = session_7.repeat("1").await.unwrap();
         assert_eq!(&response[..], b"2");
@@ -73,13 +47,7 @@ fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
         let group_operator = operator.group(GROUP);
         retry_change(|time_left| group_operator.readmit(new_member.clone(), time_left)).await;
         retry_change(|time_left| group_operator.promote(NodeId(3), time_left)).await;
-        hosts
-            .replicas
-            .remove(&(2, 7))
-            .unwrap()
-            .shutdown()
-            .await
-            .unwrap();
+        hosts.replicas.remove(&(2, 7)).unwrap().shutdown().await.unwrap();
         assert_eq!(add(&mut session_7, 1).await, 3);
 
         // The new replica keeps its identity across a restart, even for a peer that has missed the
@@ -89,10 +57,7 @@ fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
         hosts.try_start_replica(3, join_settings()).await.unwrap();
         hosts.start_groups([]).await;
         assert_eq!(add(&mut session_7, 1).await, 4);
-        hosts
-            .try_start_replica(2, ReplicaSettings::new(GROUP, INITIAL_MEMBERS))
-            .await
-            .unwrap();
+        hosts.try_start_replica(2, ReplicaSettings::new(GROUP, INITIAL_MEMBERS)).await.unwrap();
         hosts.stop(1).await;
         assert_eq!(add(&mut session_7, 1).await, 5);
     });
@@ -107,32 +72,20 @@ async fn a_removed_group_stays_removed_after_a_restart() {
     let snapshot_dir = hosts.data_dir(1).join("groups/7/snapshots");
     assert!(snapshot_dir.is_dir());
     let session_limit_file = hosts.data_dir(1).join("groups/7/sessions");
-    until("the limit of sessions is kept", || {
-        session_limit_file.exists()
-    })
-    .await;
+    until("the limit of sessions is kept", || session_limit_file.exists()).await;
     for id in 1..=3 {
         hosts.hosts[&id].remove(GROUP).await.unwrap();
     }
-    assert!(
-        !session_limit_file.exists(),
-        "another group may have the number"
-    );
+    assert!(!session_limit_file.exists(), "another group may have the number");
     // No member is left that could add a replica.
     let initial_member_settings = ReplicaSettings::new(GROUP, INITIAL_MEMBERS);
-    let error = hosts
-        .try_start_replica(1, initial_member_settings)
-        .await
-        .unwrap_err();
+    let error = hosts.try_start_replica(1, initial_member_settings).await.unwrap_err();
     let reason = error.to_string();
     assert!(reason.contains("a new group ID"), "{reason}");
     hosts.stop(1).await;
     hosts.start_host(1).await;
-    let remaining_groups: Vec<_> = hosts.hosts[&1]
-        .groups()
-        .iter()
-        .map(|hosted_group| hosted_group.group)
-        .collect();
+    let remaining_groups: Vec<_> =
+        hosts.hosts[&1].groups().iter().map(|hosted_group| hosted_group.group).collect();
     assert_eq!(remaining_groups, [GroupId(8)]);
     let mut session_result = client.group(GROUP).session(SHORT_TIMEOUT / 10).await;
     assert!(session_result.as_mut().is_err(), "no node has it");

@@ -32,10 +32,7 @@ fn cpu_time() -> Duration {
     let stat = fs::read_to_string("/proc/self/stat").unwrap();
     let fields = stat.rsplit(')').next().unwrap().split_whitespace();
     // Ticks of 10 ms, in user mode and in the kernel.
-    let ticks = fields
-        .skip(11)
-        .take(2)
-        .map(|ticks| ticks.parse::<u64>().unwrap());
+    let ticks = fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().unwrap());
     Duration::from_millis(10 * ticks.sum::<u64>())
 }
 
@@ -50,9 +47,8 @@ async fn start_all(host: &Host, group_count: u32) -> Result<Vec<ReplicaNode<Raft
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn groups_that_start_together_all_serve() {
     let requested_group_count = env::var("HOSTED_GROUPS").ok();
-    let group_count: u32 = requested_group_count
-        .as_ref()
-        .map_or(30, |group_count| group_count.parse().unwrap());
+    let group_count: u32 =
+        requested_group_count.as_ref().map_or(30, |group_count| group_count.parse().unwrap());
     let hosts = Hosts::start().await;
     let (resident_kib_before, started_at) = (resident_kib(), Instant::now());
     let [host_1_start, host_2_start, host_3_start] =
@@ -61,11 +57,8 @@ async fn groups_that_start_together_all_serve() {
     let startup_time = started_at.elapsed();
     // Wait concurrently. Each wait queries its group, so sequential waits would wake them one by
     // one.
-    let all_replicas = replicas_by_host
-        .0
-        .iter()
-        .chain(&replicas_by_host.1)
-        .chain(&replicas_by_host.2);
+    let all_replicas =
+        replicas_by_host.0.iter().chain(&replicas_by_host.1).chain(&replicas_by_host.2);
     let ready_results = join_all(all_replicas.map(|replica| replica.wait_until_ready())).await;
     assert!(ready_results.iter().all(Option::is_some));
     let time_to_ready = started_at.elapsed();
@@ -83,20 +76,10 @@ async fn groups_that_start_together_all_serve() {
     let calls = futures_util::stream::iter(calls).buffer_unordered(50);
     assert!(calls.all(|sum| async move { sum == 1 }).await);
     println!("all have served after {:?}", started_at.elapsed());
-    let leaders = replicas_by_host
-        .0
-        .iter()
-        .map(|replica| replica.progress().leadership.leader);
-    let count_groups_led_by = |node| {
-        leaders
-            .clone()
-            .filter(|leader| *leader == Some(NodeId(node)))
-            .count()
-    };
-    println!(
-        "led by nodes 1, 2, 3: {:?}",
-        [1, 2, 3].map(count_groups_led_by)
-    );
+    let leaders = replicas_by_host.0.iter().map(|replica| replica.progress().leadership.leader);
+    let count_groups_led_by =
+        |node| leaders.clone().filter(|leader| *leader == Some(NodeId(node))).count();
+    println!("led by nodes 1, 2, 3: {:?}", [1, 2, 3].map(count_groups_led_by));
     if requested_group_count.is_some() {
         // The groups are quiescent by then.
         tokio::time::sleep(Duration::from_secs(5)).await;
@@ -104,10 +87,7 @@ async fn groups_that_start_together_all_serve() {
         tokio::time::sleep(Duration::from_secs(10)).await;
         let cores_per_node =
             (cpu_time() - cpu_time_before).div_duration_f64(started_at.elapsed()) / 3.0;
-        println!(
-            "idle: {:.1} % of a core for each node",
-            100.0 * cores_per_node
-        );
+        println!("idle: {:.1} % of a core for each node", 100.0 * cores_per_node);
     }
 }
 

@@ -13,19 +13,13 @@ async fn a_pool_replaces_a_session_that_has_expired_while_it_was_idle() {
     let client = hosts.client(Role::Client);
     let pool = client.group(GroupId(1)).session_pool(WAIT_LIMIT);
     assert_eq!(&pool.call("1").await.unwrap()[..], b"1");
-    let _other_sessions = (
-        open_session(&client, 1).await,
-        open_session(&client, 1).await,
-    );
+    let _other_sessions = (open_session(&client, 1).await, open_session(&client, 1).await);
     assert_eq!(&pool.call("2").await.unwrap()[..], b"3");
 }
 
 async fn start_group(hosts: &mut Hosts, sessions_max: usize) {
     for id in 1..=3 {
-        let limits = Limits {
-            sessions_max,
-            ..Limits::default()
-        };
+        let limits = Limits { sessions_max, ..Limits::default() };
         let settings = ReplicaSettings::<Raft>::new(GroupId(1), INITIAL_MEMBERS);
         let start_future = hosts.hosts[&id].start_replica(settings, limits, Sum::default());
         hosts.replicas.insert((id, 1), start_future.await.unwrap());

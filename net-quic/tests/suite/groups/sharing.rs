@@ -18,13 +18,7 @@ async fn measure_syncs_per_call(hosts: &Hosts, first_group: u32, group_count: u3
     for client_number in 0..GROUP_COUNT {
         sessions.push(open_session(&client, first_group + client_number % group_count).await);
     }
-    let total_syncs = || {
-        hosts
-            .hosts
-            .values()
-            .map(|host| host.syncs().unwrap())
-            .sum::<u64>()
-    };
+    let total_syncs = || hosts.hosts.values().map(|host| host.syncs().unwrap()).sum::<u64>();
     let (syncs_before, started_at) = (total_syncs(), Instant::now());
     let mut call_tasks = JoinSet::new();
     for mut session in sessions {
@@ -60,10 +54,7 @@ async fn groups_share_their_syncs_and_come_back_with_their_states() {
         let entries = fs::read_dir(hosts.data_dir(1).join(format!("groups/{group}/snapshots")));
         entries.is_ok_and(|mut entries| entries.next().is_some())
     };
-    until("every group has kept a snapshot", || {
-        (1..=GROUP_COUNT).all(has_snapshot)
-    })
-    .await;
+    until("every group has kept a snapshot", || (1..=GROUP_COUNT).all(has_snapshot)).await;
     for id in 1..=3 {
         hosts.stop(id).await;
     }
@@ -80,10 +71,7 @@ async fn groups_share_their_syncs_and_come_back_with_their_states() {
     hosts.start_groups(1..=GROUP_COUNT).await;
     let client = hosts.client(Role::Client);
     for group in 1..=GROUP_COUNT {
-        assert_eq!(
-            add(&mut open_session(&client, group).await, 0).await,
-            CALLS_PER_CLIENT
-        );
+        assert_eq!(add(&mut open_session(&client, group).await, 0).await, CALLS_PER_CLIENT);
     }
     let last_group = hosts.hosts[&1].groups().pop().unwrap();
     assert_eq!(

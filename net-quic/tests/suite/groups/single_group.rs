@@ -33,10 +33,7 @@ async fn a_quiescent_leader_whose_application_stops_is_replaced() {
         settings.runtime.placement = Placement::Apart;
         let (release_tx, release_rx) = mpsc::channel();
         release_senders.insert(id, release_tx);
-        let machine = Sum {
-            release_rx: Some(release_rx),
-            ..Sum::default()
-        };
+        let machine = Sum { release_rx: Some(release_rx), ..Sum::default() };
         let start_result = node::start_replica(settings, Limits::default(), machine).await;
         nodes.insert(id, start_result.unwrap());
     }
@@ -46,10 +43,7 @@ async fn a_quiescent_leader_whose_application_stops_is_replaced() {
     let mut session = client.session(WAIT_LIMIT).await.unwrap();
     assert_eq!(add(&mut session, 1).await, 1);
 
-    let leader = nodes
-        .values()
-        .find_map(|node| node.status().leader)
-        .unwrap();
+    let leader = nodes.values().find_map(|node| node.status().leader).unwrap();
     let release_tx = release_senders.remove(&leader).unwrap();
     drop(release_senders);
     let min_follower_applied = || {
@@ -58,10 +52,7 @@ async fn a_quiescent_leader_whose_application_stops_is_replaced() {
     };
     let applied_before = nodes[&leader].counts().applied;
     let call = tokio::spawn(async move { session.call("hang").await });
-    until("the others have applied it", || {
-        min_follower_applied() > Some(applied_before)
-    })
-    .await;
+    until("the others have applied it", || min_follower_applied() > Some(applied_before)).await;
     call.abort();
     until_quiescent(&nodes).await;
 
@@ -69,9 +60,7 @@ async fn a_quiescent_leader_whose_application_stops_is_replaced() {
     until("another node leads", || {
         let mut other_nodes = nodes.iter().filter(|(id, _)| **id != leader);
         other_nodes.all(|(_, node)| {
-            node.status()
-                .leader
-                .is_some_and(|current_leader| current_leader != leader)
+            node.status().leader.is_some_and(|current_leader| current_leader != leader)
         })
     })
     .await;

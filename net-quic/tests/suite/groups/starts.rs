@@ -32,10 +32,7 @@ impl Drop for SingleHost {
 
 impl SingleHost {
     pub fn new() -> Self {
-        Self {
-            cluster: TestDir::formatted_separately(1),
-            files: FaultyFiles::default(),
-        }
+        Self { cluster: TestDir::formatted_separately(1), files: FaultyFiles::default() }
     }
 
     pub fn data_dir(&self) -> PathBuf {
@@ -43,8 +40,7 @@ impl SingleHost {
     }
 
     pub async fn start_host(&self) -> Host {
-        self.start_host_with(Durability::fsync(self.data_dir()))
-            .await
+        self.start_host_with(Durability::fsync(self.data_dir())).await
     }
 
     pub async fn start_host_with(&self, durability: Durability) -> Host {
@@ -78,9 +74,7 @@ async fn a_group_whose_removal_was_abandoned_does_not_start_before_it_finishes()
     replica.shutdown().await.unwrap();
 
     single_host.files.block_sync(GROUP.0);
-    let disk_blocked = until("the disk is waited for", || {
-        single_host.files.is_sync_blocked()
-    });
+    let disk_blocked = until("the disk is waited for", || single_host.files.is_sync_blocked());
     tokio::select! {
         removal_result = host.remove(GROUP) => panic!("{removal_result:?}"),
         () = disk_blocked => {}
@@ -94,10 +88,7 @@ async fn a_group_whose_removal_was_abandoned_does_not_start_before_it_finishes()
     single_host.files.unblock_sync();
     until("the group is gone", || host.groups().is_empty()).await;
     let late_start_result = bootstrap(&host, GROUP).await;
-    assert!(
-        matches!(late_start_result, Err(StartError::Removed { .. })),
-        "{late_start_result:?}"
-    );
+    assert!(matches!(late_start_result, Err(StartError::Removed { .. })), "{late_start_result:?}");
     host.shutdown().await;
 }
 
@@ -125,10 +116,7 @@ async fn a_removed_replica_stays_removed_without_its_tombstone() {
     // The remedy that the error names.
     host.remove(GROUP).await.unwrap();
     let bootstrap_result = bootstrap(&host, GROUP).await;
-    assert!(
-        matches!(bootstrap_result, Err(StartError::Removed { .. })),
-        "{bootstrap_result:?}"
-    );
+    assert!(matches!(bootstrap_result, Err(StartError::Removed { .. })), "{bootstrap_result:?}");
     start_joining().await.unwrap().shutdown().await.unwrap();
     host.shutdown().await;
 }
@@ -157,10 +145,7 @@ async fn shutdown_aborts_starts_in_progress_and_rejects_later_ones() {
         let host = host.clone();
         async move { bootstrap(&host, GROUP).await.map(drop) }
     });
-    until("the disk is waited for", || {
-        single_host.files.is_sync_blocked()
-    })
-    .await;
+    until("the disk is waited for", || single_host.files.is_sync_blocked()).await;
 
     let mut shutdown = pin!(host.clone().shutdown());
     assert!(shutdown.as_mut().now_or_never().is_none(), "it waits");
@@ -173,10 +158,7 @@ async fn shutdown_aborts_starts_in_progress_and_rejects_later_ones() {
     single_host.files.unblock_sync();
     shutdown.await;
     let start_result = start_task.await.unwrap();
-    assert!(
-        matches!(start_result, Err(StartError::ShuttingDown { .. })),
-        "{start_result:?}"
-    );
+    assert!(matches!(start_result, Err(StartError::ShuttingDown { .. })), "{start_result:?}");
     // The log is no longer locked.
     single_host.start_host().await.shutdown().await;
 }
@@ -193,10 +175,7 @@ async fn a_host_that_has_shut_down_has_closed_its_log_although_a_clone_is_left()
 
     assert_eq!(host_clone.syncs(), None);
     let removal_result = host_clone.remove(GROUP).await;
-    assert!(
-        matches!(removal_result, Err(StartError::ShuttingDown { .. })),
-        "{removal_result:?}"
-    );
+    assert!(matches!(removal_result, Err(StartError::ShuttingDown { .. })), "{removal_result:?}");
     drop(replica);
 }
 
@@ -204,11 +183,8 @@ async fn a_host_that_has_shut_down_has_closed_its_log_although_a_clone_is_left()
 async fn snapshots_that_a_removal_has_left_are_deleted_later() {
     let single_host = SingleHost::new();
     let host = single_host.start_host().await;
-    let (other_group, snapshot_count) = (GroupId(8), |group| {
-        fs::read_dir(single_host.snapshot_dir(group))
-            .unwrap()
-            .count()
-    });
+    let (other_group, snapshot_count) =
+        (GroupId(8), |group| fs::read_dir(single_host.snapshot_dir(group)).unwrap().count());
     for group in [GROUP, other_group] {
         let replica = bootstrap(&host, group).await.unwrap();
         replica.wait_until_ready().await.unwrap();
@@ -216,10 +192,7 @@ async fn snapshots_that_a_removal_has_left_are_deleted_later() {
         fs::write(single_host.snapshot_dir(group).join("one.snapshot"), "").unwrap();
         single_host.files.fail_next_snapshot_removal();
         let removal_result = host.remove(group).await;
-        assert!(
-            matches!(removal_result, Err(StartError::Log(_))),
-            "{removal_result:?}"
-        );
+        assert!(matches!(removal_result, Err(StartError::Log(_))), "{removal_result:?}");
         assert_eq!(snapshot_count(group), 1);
     }
     // The next replica deletes the leftover snapshots.
@@ -233,11 +206,7 @@ async fn snapshots_that_a_removal_has_left_are_deleted_later() {
     host.shutdown().await;
     let host = single_host.start_host().await;
     assert_eq!(snapshot_count(GROUP), 0);
-    let group_ids: Vec<_> = host
-        .groups()
-        .iter()
-        .map(|hosted_group| hosted_group.group)
-        .collect();
+    let group_ids: Vec<_> = host.groups().iter().map(|hosted_group| hosted_group.group).collect();
     assert_eq!(group_ids, [other_group]);
     host.shutdown().await;
 }

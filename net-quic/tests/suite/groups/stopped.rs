@@ -18,16 +18,11 @@ use tokio::time::timeout;
 
 async fn start_replica(host: &Host, group: u32, machine: Sum) -> ReplicaNode<Raft> {
     let settings = ReplicaSettings::new(GroupId(group), [NODE]);
-    let limits = Limits {
-        snapshot_bytes: 8 << 10,
-        ..Limits::default()
-    };
+    let limits = Limits { snapshot_bytes: 8 << 10, ..Limits::default() };
     let replica = host.start_replica(settings, limits, machine).await.unwrap();
     replica.wait_until_ready().await.unwrap();
     // Opens the client's session.
-    let open_session = replica
-        .handle()
-        .call(ClientId(1), Sequence(0), Bytes::new());
+    let open_session = replica.handle().call(ClientId(1), Sequence(0), Bytes::new());
     assert!(matches!(open_session.await, Answer::Done(_)));
     replica
 }
@@ -47,9 +42,8 @@ fn sum_response(sum: &str) -> Answer {
 fn segments(single_host: &SingleHost) -> Vec<OsString> {
     let files = fs::read_dir(single_host.data_dir()).unwrap();
     let file_names = files.map(|file| file.unwrap().file_name());
-    let mut segments: Vec<_> = file_names
-        .filter(|name| name.to_string_lossy().ends_with(".wal"))
-        .collect();
+    let mut segments: Vec<_> =
+        file_names.filter(|name| name.to_string_lossy().ends_with(".wal")).collect();
     segments.sort();
     segments
 }
@@ -63,10 +57,7 @@ async fn a_group_without_a_replica_does_not_make_the_log_grow() {
     let start_host = || {
         single_host.start_host_with(Durability::Fsync {
             dir: single_host.data_dir(),
-            options: wal::Options {
-                segment_bytes: 16 << 10,
-                ..wal::Options::default()
-            },
+            options: wal::Options { segment_bytes: 16 << 10, ..wal::Options::default() },
         })
     };
     let mut running_host = start_host().await;
@@ -75,10 +66,7 @@ async fn a_group_without_a_replica_does_not_make_the_log_grow() {
         for group in STOPPED_GROUPS {
             let replica = start_replica(&running_host, group, Sum::default()).await;
             let expected_sum = (7 * start_number).to_string();
-            assert_eq!(
-                add(&replica, start_number, 7).await,
-                sum_response(&expected_sum)
-            );
+            assert_eq!(add(&replica, start_number, 7).await, sum_response(&expected_sum));
             replica.shutdown().await.unwrap();
         }
         let newest_segment = segments(&single_host).pop();
@@ -96,9 +84,7 @@ async fn a_group_without_a_replica_does_not_make_the_log_grow() {
                 }
             }
         });
-        write_until_truncated
-            .await
-            .expect("the oldest part of the log is deleted");
+        write_until_truncated.await.expect("the oldest part of the log is deleted");
         busy_replica.shutdown().await.unwrap();
     }
     for group in STOPPED_GROUPS {
@@ -124,10 +110,7 @@ fn applications_that_hold_every_thread_do_not_block_the_shutdown_of_a_host() {
         let (mut replicas, mut release_senders) = (Vec::new(), Vec::new());
         for group in 1..=3 {
             let (release_tx, release_rx) = mpsc::channel::<()>();
-            let machine = Sum {
-                release_rx: Some(release_rx),
-                ..Sum::default()
-            };
+            let machine = Sum { release_rx: Some(release_rx), ..Sum::default() };
             replicas.push(start_replica(&host, group, machine).await);
             release_senders.push(release_tx);
         }
@@ -144,10 +127,7 @@ fn applications_that_hold_every_thread_do_not_block_the_shutdown_of_a_host() {
         // pool.
         let result = timeout(3 * WAIT_LIMIT, host.shutdown()).await;
         result.expect("the host ends");
-        healthy_replica
-            .shutdown()
-            .await
-            .expect("its application is well");
+        healthy_replica.shutdown().await.expect("its application is well");
         for replica in replicas {
             let error = replica.shutdown().await.expect_err("it hangs").to_string();
             assert!(error.contains("has not returned"), "{error}");

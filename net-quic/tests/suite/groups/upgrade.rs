@@ -25,10 +25,7 @@ async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
         nodes.push(start_future.await.unwrap());
     }
     let identity = hosts.dir.authority().issue(Role::Client).unwrap();
-    let limits = net_quic::Limits {
-        versions: 1..=3,
-        ..net_quic::Limits::default()
-    };
+    let limits = net_quic::Limits { versions: 1..=3, ..net_quic::Limits::default() };
     let client = Client::connect(hosts.addresses.clone(), &identity, limits, None).unwrap();
     let mut session = client.session(WAIT_LIMIT).await.unwrap();
     assert_eq!(add(&mut session, 1).await, 1);
@@ -37,10 +34,7 @@ async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
         node.shutdown().await.unwrap();
         hosts.start_host(id).await;
         let hosted_groups = hosts.hosts[&id].groups();
-        assert_eq!(
-            hosted_groups[0].founders.as_deref(),
-            Some(&INITIAL_MEMBERS[..])
-        );
+        assert_eq!(hosted_groups[0].founders.as_deref(), Some(&INITIAL_MEMBERS[..]));
         let settings = ReplicaSettings::new(GroupId(0), INITIAL_MEMBERS);
         hosts.try_start_replica(id, settings).await.unwrap();
         assert_eq!(add(&mut session, 1).await, 1 + u64::from(id));
@@ -49,22 +43,14 @@ async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
     let session_result = client.group(GroupId(1)).session(WAIT_LIMIT / 20).await;
     let reason = session_result.unwrap_err().to_string();
     assert!(reason.contains("only one group"), "{reason}");
-    until("it has records of that group", || {
-        hosts.replicas[&(1, 1)].status().durable > Lsn::ZERO
-    })
-    .await;
+    until("it has records of that group", || hosts.replicas[&(1, 1)].status().durable > Lsn::ZERO)
+        .await;
     // A single-group node would silently leave the other groups without a replica.
     hosts.stop(1).await;
-    let start_future = node::start_replica(
-        single_group_settings(&hosts, 1),
-        Limits::default(),
-        Sum::default(),
-    );
+    let start_future =
+        node::start_replica(single_group_settings(&hosts, 1), Limits::default(), Sum::default());
     let reason = start_future.await.unwrap_err().to_string();
-    assert!(
-        reason.contains("1 more groups, the first of which is 1"),
-        "{reason}"
-    );
+    assert!(reason.contains("1 more groups, the first of which is 1"), "{reason}");
     let assert_recovery_is_rejected = || {
         let read_result = Survivor::read::<Raft>(&hosts.data_dir(1));
         let reason = read_result.unwrap_err().to_string();
@@ -74,11 +60,8 @@ async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
     // A copy without subdirectories.
     fs::remove_dir_all(hosts.data_dir(1).join("groups")).unwrap();
     assert_recovery_is_rejected();
-    let start_future = node::start_replica(
-        single_group_settings(&hosts, 1),
-        Limits::default(),
-        Sum::default(),
-    );
+    let start_future =
+        node::start_replica(single_group_settings(&hosts, 1), Limits::default(), Sum::default());
     let reason = start_future.await.unwrap_err().to_string();
     assert!(reason.contains("groups/1/founding is missing"), "{reason}");
 }

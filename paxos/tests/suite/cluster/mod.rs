@@ -36,10 +36,7 @@ pub fn cluster(node_count: u16) -> Cluster {
 pub fn cluster_with(node_count: u16, options: Options) -> Cluster {
     let mut inner = manual_cluster::Cluster::default();
     inner.bootstrap(node_count, &options);
-    Cluster {
-        inner,
-        last_token: 0,
-    }
+    Cluster { inner, last_token: 0 }
 }
 
 pub fn bytes(text: &str) -> Bytes {
@@ -48,33 +45,19 @@ pub fn bytes(text: &str) -> Bytes {
 
 /// Version `version` of the key that all tests use.
 pub fn instance(version: u64) -> Instance {
-    Instance {
-        key: bytes("k"),
-        version: Version(version),
-    }
+    Instance { key: bytes("k"), version: Version(version) }
 }
 
 pub fn ballot(round: u64, node: u16) -> Ballot {
-    Ballot {
-        round,
-        node: NodeId(node),
-        boot: Boot(1),
-    }
+    Ballot { round, node: NodeId(node), boot: Boot(1) }
 }
 
 pub fn prepare(round: u64, node: u16) -> Message {
-    Message::Prepare {
-        instance: instance(1),
-        ballot: ballot(round, node),
-    }
+    Message::Prepare { instance: instance(1), ballot: ballot(round, node) }
 }
 
 pub fn accept(round: u64, node: u16, value: &str) -> Message {
-    Message::Accept {
-        instance: instance(1),
-        ballot: ballot(round, node),
-        value: bytes(value),
-    }
+    Message::Accept { instance: instance(1), ballot: ballot(round, node), value: bytes(value) }
 }
 
 pub fn promise(round: u64, node: u16, accepted: Option<(u64, u16, &str)>) -> Message {
@@ -89,21 +72,14 @@ pub fn promise(round: u64, node: u16, accepted: Option<(u64, u16, &str)>) -> Mes
 }
 
 pub fn accepted(round: u64, node: u16) -> Message {
-    Message::Accepted {
-        instance: instance(1),
-        ballot: ballot(round, node),
-    }
+    Message::Accepted { instance: instance(1), ballot: ballot(round, node) }
 }
 
 impl Cluster {
     pub fn propose_version(&mut self, node_id: u16, version: u64, value: &str) -> Token {
         self.last_token += 1;
         let token = Token(self.last_token);
-        let request = Request::Propose {
-            token,
-            instance: instance(version),
-            value: bytes(value),
-        };
+        let request = Request::Propose { token, instance: instance(version), value: bytes(value) };
         self.ask(node_id, request);
         token
     }
@@ -154,31 +130,20 @@ impl Cluster {
 
     /// Fires the first pending timer of this kind. Returns false if there is none.
     pub fn fire_timer(&mut self, node_id: u16, make_timer: fn(u64) -> Timer) -> bool {
-        let pending_timer = (1..100)
-            .map(make_timer)
-            .find(|timer| self[node_id].timers.contains_key(timer));
-        pending_timer
-            .map(|timer| self.expire(node_id, timer))
-            .is_some()
+        let pending_timer =
+            (1..100).map(make_timer).find(|timer| self[node_id].timers.contains_key(timer));
+        pending_timer.map(|timer| self.expire(node_id, timer)).is_some()
     }
 
     /// The event with which node `node_id` responded to `token`.
     pub fn event_for(&self, node_id: u16, token: Token) -> Option<&Event> {
         let events = self.events.iter().filter(|(node, _)| *node == node_id);
         events.map(|(_, event)| event).find(|event| match event {
-            Event::Chosen {
-                token: event_token, ..
-            } => *event_token == Some(token),
-            Event::Newest {
-                token: event_token, ..
-            }
-            | Event::Superseded {
-                token: event_token, ..
-            }
+            Event::Chosen { token: event_token, .. } => *event_token == Some(token),
+            Event::Newest { token: event_token, .. }
+            | Event::Superseded { token: event_token, .. }
             | Event::Undecided { token: event_token }
-            | Event::Rejected {
-                token: event_token, ..
-            } => *event_token == token,
+            | Event::Rejected { token: event_token, .. } => *event_token == token,
         })
     }
 

@@ -9,12 +9,7 @@ fn execute(store: &mut Store, index: u64, operation: &Operation) -> Outcome {
 
 fn tick(term: u64, leader_time: u64) -> Operation {
     let epoch = Epoch::of_term(term);
-    Operation::Tick {
-        tick: Tick {
-            epoch,
-            led: leader_time,
-        },
-    }
+    Operation::Tick { tick: Tick { epoch, led: leader_time } }
 }
 
 fn restored(store: &Store) -> Store {
@@ -30,21 +25,14 @@ fn key_is_kept_if_its_lease_overflows_the_clock() {
     execute(&mut store, 2, &tick(1, 5));
     let grant_outcome = execute(&mut store, 3, &Operation::Grant { ttl: u64::MAX });
     assert_eq!(grant_outcome, Outcome::Lease { lease: 3 });
-    let put = Operation::Put {
-        key: "a".into(),
-        value: "1".into(),
-        lease: Some(3),
-    };
+    let put = Operation::Put { key: "a".into(), value: "1".into(), lease: Some(3) };
     execute(&mut store, 4, &put);
     let renewal_outcome = execute(&mut store, 5, &Operation::KeepAlive { lease: 3 });
     assert_eq!(renewal_outcome, Outcome::Lease { lease: 3 });
     execute(&mut store, 6, &tick(1, u64::MAX));
     let mut store = restored(&store);
     let get = Operation::Get { key: "a".into() };
-    assert!(matches!(
-        execute(&mut store, 7, &get),
-        Outcome::Value { .. }
-    ));
+    assert!(matches!(execute(&mut store, 7, &get), Outcome::Value { .. }));
 }
 
 /// The client starts the lease when it sends the request, which may be just before a tick.
@@ -58,10 +46,7 @@ fn lease_lasts_its_full_duration_after_grant_or_renewal() {
     execute(&mut store, 4, &tick(1, 1_100));
     // At 1198.
     let keep_alive = Operation::KeepAlive { lease: 3 };
-    assert_eq!(
-        execute(&mut store, 5, &keep_alive),
-        Outcome::Lease { lease: 3 }
-    );
+    assert_eq!(execute(&mut store, 5, &keep_alive), Outcome::Lease { lease: 3 });
     let mut store = restored(&store);
     // A former leader wrote this tick before the command.
     execute(&mut store, 6, &tick(2, 0));
@@ -70,10 +55,7 @@ fn lease_lasts_its_full_duration_after_grant_or_renewal() {
     execute(&mut store, 9, &tick(2, 90));
     execute(&mut store, 10, &tick(2, 1_090));
     let keep_alive = Operation::KeepAlive { lease: 7 };
-    assert_eq!(
-        execute(&mut store, 11, &keep_alive),
-        Outcome::Lease { lease: 7 }
-    );
+    assert_eq!(execute(&mut store, 11, &keep_alive), Outcome::Lease { lease: 7 });
     execute(&mut store, 12, &tick(2, 2_000));
     execute(&mut store, 13, &tick(2, 3_001));
     assert_eq!(execute(&mut store, 14, &keep_alive), Outcome::Missing {});
@@ -87,10 +69,7 @@ fn lease_in_an_old_log_keeps_its_expiry() {
     execute(&mut store, 2, &Operation::EarlierGrant { ttl: 1_000 });
     let keep_alive = Operation::EarlierKeepAlive { lease: 2 };
     execute(&mut store, 3, &tick(1, 1_099));
-    assert_eq!(
-        execute(&mut store, 4, &keep_alive),
-        Outcome::Lease { lease: 2 }
-    );
+    assert_eq!(execute(&mut store, 4, &keep_alive), Outcome::Lease { lease: 2 });
     execute(&mut store, 5, &tick(1, 2_098));
     assert!(store.leases.contains_key(&2));
     execute(&mut store, 6, &tick(1, 2_099));
@@ -101,20 +80,13 @@ fn lease_in_an_old_log_keeps_its_expiry() {
 fn overwritten_values_do_not_fill_the_memory() {
     let mut store = Store::default();
     for index in 1..=100 {
-        let put = Operation::Put {
-            key: "a".into(),
-            value: vec![0; 1 << 20].into(),
-            lease: None,
-        };
+        let put = Operation::Put { key: "a".into(), value: vec![0; 1 << 20].into(), lease: None };
         execute(&mut store, index, &put);
     }
     let mut store = restored(&store);
     let snapshot_bytes: usize = store.snapshot().map(|piece| piece.len()).sum();
     assert!(snapshot_bytes < 32 << 20, "{snapshot_bytes}");
-    let watch = |after| Operation::Watch {
-        prefix: "a".into(),
-        after,
-    };
+    let watch = |after| Operation::Watch { prefix: "a".into(), after };
     let old_watch_outcome = execute(&mut store, 101, &watch(50));
     assert_eq!(old_watch_outcome, Outcome::Forgotten { revision: 100 });
     let recent_watch_outcome = execute(&mut store, 102, &watch(99));
@@ -122,15 +94,8 @@ fn overwritten_values_do_not_fill_the_memory() {
 }
 
 fn put(store: &mut Store, index: u64, key: &'static str, lease: u64) {
-    let put = Operation::Put {
-        key: key.into(),
-        value: "1".into(),
-        lease: Some(lease),
-    };
-    assert_eq!(
-        execute(store, index, &put),
-        Outcome::Done { revision: index }
-    );
+    let put = Operation::Put { key: key.into(), value: "1".into(), lease: Some(lease) };
+    assert_eq!(execute(store, index, &put), Outcome::Done { revision: index });
 }
 
 /// Other nodes may run an earlier version, which scanned the keys once per lease.
@@ -142,21 +107,12 @@ fn keys_that_expire_together_are_ordered_by_lease_then_key() {
         let ttl = if lease == 4 { 9_000 } else { 100 };
         execute(&mut store, lease, &Operation::Grant { ttl });
     }
-    for (index, key, lease) in [
-        (5, "d", 2),
-        (6, "b", 3),
-        (7, "a", 3),
-        (8, "c", 2),
-        (9, "e", 4),
-    ] {
+    for (index, key, lease) in [(5, "d", 2), (6, "b", 3), (7, "a", 3), (8, "c", 2), (9, "e", 4)] {
         put(&mut store, index, key, lease);
     }
     execute(&mut store, 10, &tick(1, 1));
     execute(&mut store, 11, &tick(1, 200));
-    let watch = Operation::Watch {
-        prefix: Bytes::new(),
-        after: 10,
-    };
+    let watch = Operation::Watch { prefix: Bytes::new(), after: 10 };
     let Outcome::Changes { changes, .. } = execute(&mut store, 12, &watch) else {
         panic!("expected the complete history");
     };
@@ -177,20 +133,13 @@ fn state_larger_than_one_response_is_listed_in_pages() {
         execute(&mut store, index, &put);
     }
     for (index, key) in (40..).zip(["", "a", "b"]) {
-        let put = Operation::Put {
-            key: key.into(),
-            value: "1".into(),
-            lease: None,
-        };
+        let put = Operation::Put { key: key.into(), value: "1".into(), lease: None };
         execute(&mut store, index, &put);
     }
     let (mut listed_keys, mut after_key) = (Vec::new(), None);
     loop {
         let prefix = "a".into();
-        let page_query = encode(&Operation::Page {
-            prefix,
-            after: after_key,
-        });
+        let page_query = encode(&Operation::Page { prefix, after: after_key });
         assert!(store.is_read(&page_query));
         let response = store.read(Index(50), &page_query);
         assert!(response.len() < 8 << 20, "{}", response.len());
@@ -218,9 +167,7 @@ fn a_transaction_changes_all_its_keys_at_one_revision_or_none() {
     let changes = [("a", Some("2")), ("b", None), ("c", Some("2")), ("d", None)];
     let changes = changes.map(|(key, value)| (Bytes::from(key), value.map(Bytes::from)));
     let transact = |compare: [(&'static str, u64); 2], lease| Operation::Transact {
-        compare: compare
-            .map(|(key, revision)| (Bytes::from(key), revision))
-            .to_vec(),
+        compare: compare.map(|(key, revision)| (Bytes::from(key), revision)).to_vec(),
         changes: changes.to_vec(),
         lease,
     };
@@ -234,15 +181,9 @@ fn a_transaction_changes_all_its_keys_at_one_revision_or_none() {
 
     let success_outcome = execute(&mut store, 7, &transact([("a", 3), ("c", 0)], Some(2)));
     assert_eq!(success_outcome, Outcome::Done { revision: 7 });
-    let watch = Operation::Watch {
-        prefix: Bytes::new(),
-        after: 4,
-    };
+    let watch = Operation::Watch { prefix: Bytes::new(), after: 4 };
     // Deleting an absent key is not a change.
-    let expected = Outcome::Changes {
-        revision: 7,
-        changes: changes[..3].to_vec(),
-    };
+    let expected = Outcome::Changes { revision: 7, changes: changes[..3].to_vec() };
     assert_eq!(execute(&mut store, 8, &watch), expected);
     execute(&mut store, 9, &tick(1, 1));
     execute(&mut store, 10, &tick(1, 200));
@@ -251,12 +192,7 @@ fn a_transaction_changes_all_its_keys_at_one_revision_or_none() {
 
 /// Generates boundary values and arbitrary numbers.
 fn number() -> impl Strategy<Value = u64> {
-    prop_oneof![
-        0..6_u64,
-        (u64::MAX - 3)..=u64::MAX,
-        Just(u64::MAX / 2 + 1),
-        any::<u64>()
-    ]
+    prop_oneof![0..6_u64, (u64::MAX - 3)..=u64::MAX, Just(u64::MAX / 2 + 1), any::<u64>()]
 }
 
 fn text() -> impl Strategy<Value = Bytes> {
@@ -284,11 +220,7 @@ fn operation() -> impl Strategy<Value = Operation> {
             lease
         }),
         (text(), number(), text()).prop_map(|(key, revision, value)| {
-            Operation::CompareAndSwap {
-                key,
-                revision,
-                value,
-            }
+            Operation::CompareAndSwap { key, revision, value }
         }),
         text().prop_map(|key| Operation::Delete { key }),
         text().prop_map(|prefix| Operation::List { prefix }),

@@ -38,27 +38,15 @@ fn select_rows<'a>(
     let stored_columns = columns.iter().filter(|column| !column.is_computed);
     let stored_columns: Vec<_> = stored_columns.map(|column| quote(&column.name)).collect();
     // Row 0 holds the owner, which differs between replicas.
-    let filter = if table == APPLIED_TABLE {
-        "WHERE entry > 0"
-    } else {
-        ""
-    };
+    let filter = if table == APPLIED_TABLE { "WHERE entry > 0" } else { "" };
     // `NOT INDEXED` scans the table itself, in the order of its key.
-    let columns_and_source = format!(
-        "{} FROM {} NOT INDEXED {filter}",
-        stored_columns.join(","),
-        quote(table)
-    );
-    let is_unused_name = |name: &&str| {
-        !columns
-            .iter()
-            .any(|column| column.name.eq_ignore_ascii_case(name))
-    };
+    let columns_and_source =
+        format!("{} FROM {} NOT INDEXED {filter}", stored_columns.join(","), quote(table));
+    let is_unused_name =
+        |name: &&str| !columns.iter().any(|column| column.name.eq_ignore_ascii_case(name));
     let rowid_column = ["_rowid_", "rowid", "oid"].into_iter().find(is_unused_name);
-    let statement_with_rowid = read_transaction.prepare(&format!(
-        "SELECT {}, {columns_and_source}",
-        rowid_column.unwrap_or("NULL")
-    ));
+    let statement_with_rowid = read_transaction
+        .prepare(&format!("SELECT {}, {columns_and_source}", rowid_column.unwrap_or("NULL")));
     statement_with_rowid.or_else(|error| match error.into() {
         Failure::Local(error) => Err(error),
         // The table has no rowid.

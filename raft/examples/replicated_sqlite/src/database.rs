@@ -41,12 +41,8 @@ const COMMAND_STEPS: u64 = 100_000_000;
 /// Limits for the bytes of a value or a row, each with a divisor for the steps. A text that
 /// exceeds a length runs again in the next tier. Steps alone would let an endless loop over a
 /// growing value, such as a path in a cyclic tree, copy bytes for hours.
-const BUDGET_TIERS: [(i32, u64); 4] = [
-    (64 << 10, 1),
-    (1 << 20, 200),
-    (4 << 20, 1_000),
-    (LENGTH_MAX, 4_000),
-];
+const BUDGET_TIERS: [(i32, u64); 4] =
+    [(64 << 10, 1), (1 << 20, 200), (4 << 20, 1_000), (LENGTH_MAX, 4_000)];
 
 /// Twice the memory that the values of a statement may take.
 const TRIAL_HEAP_BYTES: u64 = 512 << 20;
@@ -176,15 +172,10 @@ impl Database {
         connection.execute_batch("SAVEPOINT command")?;
         // A used connection saves a few steps through its caches. With a tenth of the budget, a
         // command that succeeds here would also succeed in isolation.
-        let budget = Budget::Steps {
-            steps: self.command_steps / 10,
-            value_bytes_max: BUDGET_TIERS[0].0,
-        };
+        let budget =
+            Budget::Steps { steps: self.command_steps / 10, value_bytes_max: BUDGET_TIERS[0].0 };
         let unbatched_tables = Arc::clone(&self.unbatched_tables);
-        if let Ok(rows) = self
-            .writer
-            .run(script, Mode::Batched, budget, unbatched_tables)
-        {
+        if let Ok(rows) = self.writer.run(script, Mode::Batched, budget, unbatched_tables) {
             connection.execute_batch("RELEASE command")?;
             return record_response(connection, index, Ok(rows)).map(Some);
         }
@@ -204,10 +195,7 @@ impl Database {
     fn run_isolated(&self, index: Index, script: &Script<'_>) -> Result<Vec<u8>, Failure> {
         for (value_bytes_max, steps_divisor) in BUDGET_TIERS {
             let steps = self.command_steps / steps_divisor;
-            let budget = Budget::Steps {
-                steps,
-                value_bytes_max,
-            };
+            let budget = Budget::Steps { steps, value_bytes_max };
             let guard = Guard::writer(&self.file).map_err(Failure::Local)?;
             self.begin(&guard.connection).map_err(Failure::Local)?;
             match guard.run(script, Mode::Isolated, budget, Arc::default()) {
@@ -298,13 +286,8 @@ impl Database {
             .chain([SQLITE_LENGTH_MAX])
         {
             connection.execute_batch("BEGIN")?;
-            let budget = Budget::Time {
-                started,
-                value_bytes_max,
-            };
-            let rows = self
-                .reader
-                .run(&script, Mode::Query, budget, Arc::default());
+            let budget = Budget::Time { started, value_bytes_max };
+            let rows = self.reader.run(&script, Mode::Query, budget, Arc::default());
             if !connection.is_autocommit() {
                 connection.execute_batch("ROLLBACK")?;
             }
@@ -339,14 +322,7 @@ pub fn try_text(file: &Path, text: &[u8], growth_max: u64) -> rusqlite::Result<(
     for (value_bytes_max, steps_divisor) in BUDGET_TIERS {
         let (guard, mode, budget) = if script.is_read_only() {
             let started = Instant::now();
-            (
-                Guard::reader(file)?,
-                Mode::Query,
-                Budget::Time {
-                    started,
-                    value_bytes_max,
-                },
-            )
+            (Guard::reader(file)?, Mode::Query, Budget::Time { started, value_bytes_max })
         } else {
             let guard = Guard::writer(file)?;
             let connection = &guard.connection;
@@ -357,18 +333,9 @@ pub fn try_text(file: &Path, text: &[u8], growth_max: u64) -> rusqlite::Result<(
             connection.execute_batch("BEGIN IMMEDIATE")?;
             reset_command_state(connection)?;
             let steps = COMMAND_STEPS / steps_divisor;
-            (
-                guard,
-                Mode::Isolated,
-                Budget::Steps {
-                    steps,
-                    value_bytes_max,
-                },
-            )
+            (guard, Mode::Isolated, Budget::Steps { steps, value_bytes_max })
         };
-        guard
-            .connection
-            .pragma_update(None, "hard_heap_limit", TRIAL_HEAP_BYTES)?;
+        guard.connection.pragma_update(None, "hard_heap_limit", TRIAL_HEAP_BYTES)?;
         match guard.run(&script, mode, budget, Arc::default()) {
             Err(Failure::TooLong) => {}
             Err(Failure::Local(error)) => return Err(error),
@@ -403,10 +370,7 @@ fn record_response(
     let insert = format!("INSERT INTO {APPLIED_TABLE} VALUES (?1, ?2)");
     connection.execute(&insert, (log_index, &response))?;
     let delete_old = format!("DELETE FROM {APPLIED_TABLE} WHERE entry BETWEEN 1 AND ?1");
-    connection.execute(
-        &delete_old,
-        [log_index.saturating_sub_unsigned(RETAINED_RESPONSES)],
-    )?;
+    connection.execute(&delete_old, [log_index.saturating_sub_unsigned(RETAINED_RESPONSES)])?;
     Ok(response)
 }
 
@@ -454,9 +418,7 @@ impl StateMachine for Database {
 
     fn checksum(&self) -> Option<Checksum> {
         let read_transaction = self.open_read_transaction().map_err(ChecksumError::new);
-        Some(Checksum::deferred(|digest| {
-            checksum::write(&read_transaction?, digest)
-        }))
+        Some(Checksum::deferred(|digest| checksum::write(&read_transaction?, digest)))
     }
 
     fn on_disk(&self) -> Option<OnDisk> {

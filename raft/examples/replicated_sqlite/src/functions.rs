@@ -43,10 +43,7 @@ pub fn enforce_length_limit(
 /// SQLite's own version returns NULL for a result above the limit. This one fails like other
 /// functions, so that the text runs again with a higher limit.
 fn printf(call: &Context<'_>) -> rusqlite::Result<Output> {
-    let (null, output) = (
-        Output::Other(Value::Null),
-        call_builtin("printf", "", call)?,
-    );
+    let (null, output) = (Output::Other(Value::Null), call_builtin("printf", "", call)?);
     let has_format = !call.is_empty() && call.get_raw(0) != ValueRef::Null;
     // An empty result can be NULL too, but not after a prefix.
     if output == null && has_format && call_builtin("printf", "'x' || ", call)? == null {
@@ -120,16 +117,12 @@ fn reads_clock(name: &str, call: &Context<'_>) -> bool {
     };
     call.len() < time_positions.end
         || (time_positions.end..call.len()).any(|modifier| argument_is(modifier, "localtime utc"))
-        || time_positions
-            .into_iter()
-            .any(|time| argument_is(time, "now subsec subsecond"))
+        || time_positions.into_iter().any(|time| argument_is(time, "now subsec subsecond"))
 }
 
 /// `prefix` is SQL that precedes the first argument.
 fn call_builtin(name: &str, prefix: &str, call: &Context<'_>) -> rusqlite::Result<Output> {
     let expression = format!("{name}({prefix}{})", vec!["?"; call.len()].join(","));
-    let arguments: Vec<_> = (0..call.len())
-        .map(|position| call.get_raw(position))
-        .collect();
+    let arguments: Vec<_> = (0..call.len()).map(|position| call.get_raw(position)).collect();
     evaluate(&expression, &arguments)
 }

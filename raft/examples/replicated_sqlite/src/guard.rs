@@ -38,10 +38,7 @@ const STEPS_PER_CHECK: u16 = 100;
 #[derive(Clone, Copy)]
 pub enum Budget {
     /// For a query, which runs on one replica.
-    Time {
-        started: Instant,
-        value_bytes_max: i32,
-    },
+    Time { started: Instant, value_bytes_max: i32 },
     /// For a command, which must stop at the same point on all replicas.
     Steps { steps: u64, value_bytes_max: i32 },
 }
@@ -152,10 +149,7 @@ impl TextRun {
             Budget::Time { started, .. } if started.elapsed() > QUERY_TIMEOUT => {
                 format!("the query took longer than {QUERY_TIMEOUT:?}: ask for less at a time")
             }
-            Budget::Steps {
-                steps,
-                value_bytes_max,
-            } if self.steps > steps => format!(
+            Budget::Steps { steps, value_bytes_max } if self.steps > steps => format!(
                 "the command took more than {steps} steps, the limit for values of up to {value_bytes_max} \
                  bytes: change less at a time"
             ),
@@ -207,11 +201,7 @@ impl Guard {
         }));
         let value_bytes_max = Arc::default();
         functions::enforce_length_limit(&connection, &value_bytes_max)?;
-        let guard = Self {
-            connection,
-            monitor,
-            value_bytes_max,
-        };
+        let guard = Self { connection, monitor, value_bytes_max };
         guard.configure(false, SQLITE_LENGTH_MAX)?;
         Ok(guard)
     }
@@ -223,9 +213,7 @@ impl Guard {
         connection.set_db_config(SQLITE_DBCONFIG_ENABLE_FKEY, is_client)?;
         connection.set_db_config(SQLITE_DBCONFIG_DEFENSIVE, is_client)?;
         self.value_bytes_max.store(value_bytes_max, Relaxed);
-        connection
-            .set_limit(SQLITE_LIMIT_LENGTH, value_bytes_max)
-            .map(drop)
+        connection.set_limit(SQLITE_LIMIT_LENGTH, value_bytes_max).map(drop)
     }
 
     /// Runs a client's statements in the caller's transaction, and returns their rows. After a
@@ -237,14 +225,8 @@ impl Guard {
         budget: Budget,
         unbatched_tables: Arc<BTreeSet<String>>,
     ) -> Result<String, Failure> {
-        let (Budget::Time {
-            value_bytes_max, ..
-        }
-        | Budget::Steps {
-            value_bytes_max, ..
-        }) = budget;
-        self.configure(true, value_bytes_max)
-            .map_err(Failure::Local)?;
+        let (Budget::Time { value_bytes_max, .. } | Budget::Steps { value_bytes_max, .. }) = budget;
+        self.configure(true, value_bytes_max).map_err(Failure::Local)?;
         *self.monitor.lock() = Some(TextRun {
             mode,
             budget,
@@ -270,8 +252,7 @@ impl Guard {
             outcome = self.name_rejected_statement("COMMIT", flush_result.map_err(Failure::from));
         }
         *self.monitor.lock() = None;
-        self.configure(false, SQLITE_LENGTH_MAX)
-            .map_err(Failure::Local)?;
+        self.configure(false, SQLITE_LENGTH_MAX).map_err(Failure::Local)?;
         outcome.map(|()| rows)
     }
 
@@ -307,11 +288,7 @@ impl Guard {
             Kind::Read | Kind::Write => {
                 // A pragma may take effect when it is compiled.
                 if !["EXPLAIN", "PRAGMA"].contains(&statement.keyword.as_str()) {
-                    memory::check(
-                        connection,
-                        statement.sql,
-                        self.value_bytes_max.load(Relaxed),
-                    )?;
+                    memory::check(connection, statement.sql, self.value_bytes_max.load(Relaxed))?;
                 } else if self.value_bytes_max.load(Relaxed) > LENGTH_MAX {
                     return Err(Failure::TooLong);
                 }
@@ -355,10 +332,7 @@ impl Guard {
         };
         let is_random = |part: &[u8]| part[0] == b':' && part[1..].iter().all(u8::is_ascii_digit);
         let columns = self.unmonitored(|connection| schema::columns(connection, &table))?;
-        if columns
-            .iter()
-            .any(|column| column.name.as_bytes().windows(4).any(is_random))
-        {
+        if columns.iter().any(|column| column.name.as_bytes().windows(4).any(is_random)) {
             let reason = "SQLite would give duplicate columns random names: name them with AS";
             return Err(Failure::Rejected(reason.into()));
         }

@@ -26,11 +26,7 @@ pub fn register(connection: &Connection, length_limit: &Arc<AtomicI32>) -> Resul
         | FunctionFlags::SQLITE_RESULT_SUBTYPE;
     for (prefix, is_binary) in [("json", false), ("jsonb", true)] {
         for (kind, argument_count, brackets) in [("array", 1, *b"[]"), ("object", 2, *b"{}")] {
-            let group = JsonGroup {
-                brackets,
-                is_binary,
-                length_limit: Arc::clone(length_limit),
-            };
+            let group = JsonGroup { brackets, is_binary, length_limit: Arc::clone(length_limit) };
             let name = format!("{prefix}_group_{kind}");
             connection.create_window_function(name.as_str(), argument_count, flags, group)?;
         }
@@ -67,17 +63,12 @@ impl Aggregate<Members, (Output, SubType)> for JsonGroup {
             if is_omitted(row) {
                 return Ok(());
             }
-            let arguments: Vec<_> = (0..row.len())
-                .map(|position| row.get_raw(position))
-                .collect();
+            let arguments: Vec<_> = (0..row.len()).map(|position| row.get_raw(position)).collect();
             let value_position = row.len() - 1;
             let is_json = row.get_subtype(value_position) == JSON_SUBTYPE
                 && matches!(arguments[value_position], ValueRef::Text(_));
-            let label = if value_position == 1 {
-                "json_quote(CAST(? AS TEXT)) || ':' ||"
-            } else {
-                ""
-            };
+            let label =
+                if value_position == 1 { "json_quote(CAST(? AS TEXT)) || ':' ||" } else { "" };
             let value = if is_json { "?" } else { "json_quote(?)" };
             let Output::Text(member) = evaluate(&format!("',' || {label} {value}"), &arguments)?
             else {

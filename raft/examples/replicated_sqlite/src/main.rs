@@ -127,12 +127,7 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
             log_to(stderr);
             let (node, address) = (NodeId(node.parse()?), address.parse()?);
             let database = Database::open(&database_path(&cluster.data(node)))?;
-            serve(
-                cluster
-                    .join(node, address, database.with_trials(), LONG_TIMEOUT)
-                    .await?,
-            )
-            .await
+            serve(cluster.join(node, address, database.with_trials(), LONG_TIMEOUT).await?).await
         }
         ["checksum"] => {
             let report = cluster.operator()?.compare_checksums(LONG_TIMEOUT).await?;

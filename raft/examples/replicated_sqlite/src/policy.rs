@@ -69,17 +69,13 @@ pub fn check(context: AuthContext<'_>, mode: Mode, keyword: &str) -> Result<(), 
         // Precedes the next arm because SQLite passes a column as `database_name` here.
         AlterTable { table_name, .. } => check_table(table_name, is_query),
         // `CREATE TRIGGER temp.x` is recognizable only by its insert into the temporary schema.
-        _ if context
-            .database_name
-            .is_some_and(|name| is_one_of(name, "temp")) =>
-        {
+        _ if context.database_name.is_some_and(|name| is_one_of(name, "temp")) => {
             Err("temporary objects are not replicated: create an ordinary object".into())
         }
         // Page numbers differ between replicas. DROP reads them to free the pages.
-        Read {
-            table_name: "sqlite_master",
-            column_name: "rootpage",
-        } if !is_query && (keyword != "DROP" || context.accessor.is_some()) => {
+        Read { table_name: "sqlite_master", column_name: "rootpage" }
+            if !is_query && (keyword != "DROP" || context.accessor.is_some()) =>
+        {
             Err(only_in_queries("the page layout (rootpage)"))
         }
         Read { table_name, .. }
@@ -93,13 +89,10 @@ pub fn check(context: AuthContext<'_>, mode: Mode, keyword: &str) -> Result<(), 
         CreateView { .. } | Analyze { .. } | Reindex { .. } => Ok(()),
         DropIndex { .. } | DropTrigger { .. } | DropView { .. } | DropVtable { .. } => Ok(()),
         CreateVtable { module_name, .. } if is_one_of(module_name, ALLOWED_MODULES) => Ok(()),
-        CreateVtable { module_name, .. } => Err(format!(
-            "the module {module_name} is not allowed: use one of {ALLOWED_MODULES}"
-        )),
-        Pragma {
-            pragma_name: name,
-            pragma_value: value,
-        } => {
+        CreateVtable { module_name, .. } => {
+            Err(format!("the module {module_name} is not allowed: use one of {ALLOWED_MODULES}"))
+        }
+        Pragma { pragma_name: name, pragma_value: value } => {
             let is_allowed = is_one_of(name, ALLOWED_PRAGMAS)
                 || (value.is_none() && is_one_of(name, SETTINGS))
                 || (value.is_none() && is_query && is_one_of(name, LOCAL_PROPERTIES))
@@ -118,9 +111,7 @@ pub fn check(context: AuthContext<'_>, mode: Mode, keyword: &str) -> Result<(), 
 fn check_table(name: &str, is_query: bool) -> Result<(), String> {
     let table = name.to_ascii_lowercase();
     if table == APPLIED_TABLE {
-        return Err(format!(
-            "the table {APPLIED_TABLE} is reserved for replication"
-        ));
+        return Err(format!("the table {APPLIED_TABLE} is reserved for replication"));
     }
     let is_local = (table.starts_with("sqlite_") && !is_one_of(&table, SYSTEM_TABLES))
         || is_one_of(&table, "dbstat pragma_data_version");

@@ -52,8 +52,5 @@ pub fn columns(connection: &Connection, table: &str) -> rusqlite::Result<Vec<Col
 }
 
 fn select_table_names(connection: &Connection, sql: &str) -> rusqlite::Result<Vec<String>> {
-    connection
-        .prepare(sql)?
-        .query_map([], |row| row.get(0))?
-        .collect()
+    connection.prepare(sql)?.query_map([], |row| row.get(0))?.collect()
 }

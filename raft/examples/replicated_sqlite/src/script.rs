@@ -47,10 +47,7 @@ impl<'a> Script<'a> {
             let is_begin = keyword == "BEGIN";
             if is_begin || keyword == "COMMIT" || keyword == "END" {
                 let begin_keywords = "TRANSACTION DEFERRED IMMEDIATE EXCLUSIVE";
-                if !tokens[1..]
-                    .iter()
-                    .all(|token| is_one_of(token, begin_keywords))
-                {
+                if !tokens[1..].iter().all(|token| is_one_of(token, begin_keywords)) {
                     return Err(rejection(sql, "syntax error: is a semicolon missing?"));
                 }
                 if is_begin == in_transaction {
@@ -73,10 +70,7 @@ impl<'a> Script<'a> {
             return Err(rejection(statement.sql, reason));
         }
         let script = Self { statements };
-        let explain = script
-            .statements
-            .iter()
-            .find(|statement| statement.keyword == "EXPLAIN");
+        let explain = script.statements.iter().find(|statement| statement.keyword == "EXPLAIN");
         if let Some(explain) = explain.filter(|_| !script.is_read_only()) {
             let reason = "EXPLAIN differs between replicas: use it in a text that only reads";
             return Err(rejection(explain.sql, reason));
@@ -86,10 +80,7 @@ impl<'a> Script<'a> {
 
     pub fn is_read_only(&self) -> bool {
         let is_write = |kind: &Kind| matches!(kind, Kind::Write | Kind::VirtualTable { .. });
-        !self
-            .statements
-            .iter()
-            .any(|statement| is_write(&statement.kind))
+        !self.statements.iter().any(|statement| is_write(&statement.kind))
     }
 }
 
@@ -100,16 +91,9 @@ const UNPAIRED_REASON: &str =
 pub fn rejection(sql: &str, reason: &str) -> String {
     const SHOWN_CHARS_MAX: usize = 60;
     let sql_prefix: String = sql.chars().take(SHOWN_CHARS_MAX).collect();
-    let ellipsis = if sql_prefix.len() < sql.len() {
-        "…"
-    } else {
-        ""
-    };
+    let ellipsis = if sql_prefix.len() < sql.len() { "…" } else { "" };
     // RAISE can compute a reason of any length, and every replica stores it.
-    format!(
-        "{reason:.1000} (in `{}{ellipsis}`)",
-        sql_prefix.replace('\n', " ")
-    )
+    format!("{reason:.1000} (in `{}{ellipsis}`)", sql_prefix.replace('\n', " "))
 }
 
 fn classify(keyword: &str, tokens: &[&str]) -> Result<Kind, &'static str> {
@@ -162,21 +146,7 @@ fn classify_pragma(tokens: &[&str]) -> Result<Kind, &'static str> {
 }
 
 fn dumped_virtual_table(tokens: &[&str]) -> Option<Kind> {
-    let [
-        _,
-        _,
-        table,
-        columns @ ..,
-        _,
-        ",",
-        _,
-        ",",
-        "0",
-        ",",
-        sql,
-        ")",
-    ] = tokens
-    else {
+    let [_, _, table, columns @ .., _, ",", _, ",", "0", ",", sql, ")"] = tokens else {
         return None;
     };
     let expected_tokens = "( type , name , tbl_name , rootpage , sql ) VALUES ( 'table' ,";
@@ -187,10 +157,7 @@ fn dumped_virtual_table(tokens: &[&str]) -> Option<Kind> {
     let (definition, tokens) = next_statement(&mut sql.as_str())?;
     let is_plain =
         starts_with(&tokens, "CREATE VIRTUAL TABLE") && is_one_of(tokens.get(4)?, "USING");
-    is_plain.then(|| Kind::VirtualTable {
-        name: unquote(tokens[3]),
-        definition: definition.into(),
-    })
+    is_plain.then(|| Kind::VirtualTable { name: unquote(tokens[3]), definition: definition.into() })
 }
 
 /// Whether `token` is among the space-separated `words`, in any case.

@@ -35,11 +35,7 @@ pub struct Trials {
 
 impl Trials {
     pub fn new(file: &Path) -> Self {
-        Self {
-            file: file.to_owned(),
-            child: None,
-            last_rejection: None,
-        }
+        Self { file: file.to_owned(), child: None, last_rejection: None }
     }
 
     /// Fails if the text exceeded a limit, or could not be tried.
@@ -50,8 +46,7 @@ impl Trials {
         {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        self.child
-            .take_if(|child| !matches!(child.try_wait(), Ok(None)));
+        self.child.take_if(|child| !matches!(child.try_wait(), Ok(None)));
         let mut child = match self.child.take() {
             Some(child) => child,
             None => self.spawn()?,

@@ -53,9 +53,8 @@ fn content(file: &Path) -> rusqlite::Result<(i64, Vec<(i64, String)>)> {
     let database = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
     database.busy_timeout(TIMEOUT)?;
     let transaction = database.unchecked_transaction()?;
-    let applied = transaction.query_row("SELECT max(entry) FROM replica_applied", [], |row| {
-        row.get(0)
-    })?;
+    let applied =
+        transaction.query_row("SELECT max(entry) FROM replica_applied", [], |row| row.get(0))?;
     let mut rows = transaction.prepare("SELECT number, text FROM numbers ORDER BY rowid")?;
     let rows = rows.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?;
     Ok((applied, rows.collect::<Result<_, _>>()?))
@@ -67,17 +66,10 @@ async fn databases_stay_equal_however_often_nodes_are_killed() {
     let dir = temp_dir.path().join("cluster");
     let (nodes, cluster) = start(&dir);
     let sessions = cluster.client().unwrap().session_pool(TIMEOUT);
-    sql(
-        &sessions,
-        "CREATE TABLE numbers (number INTEGER, text TEXT)".into(),
-    )
-    .await
-    .unwrap();
+    sql(&sessions, "CREATE TABLE numbers (number INTEGER, text TEXT)".into()).await.unwrap();
 
-    let (write_count, should_stop) = (
-        Arc::new(AtomicU64::new(0)),
-        Arc::new(AtomicBool::new(false)),
-    );
+    let (write_count, should_stop) =
+        (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
     let writers: Vec<_> = (0..4_u64)
         .map(|writer| {
             let (sessions, write_count) = (sessions.clone(), Arc::clone(&write_count));
@@ -106,9 +98,7 @@ async fn databases_stay_equal_however_often_nodes_are_killed() {
                 sleep(Duration::from_millis(1)).await;
             }
         });
-        wait_for_writes
-            .await
-            .unwrap_or_else(|_| panic!("no writes after {kill_number} kills"));
+        wait_for_writes.await.unwrap_or_else(|_| panic!("no writes after {kill_number} kills"));
         let node = NODES[(kill_number * 5 % 3) as usize];
         nodes.kill(node);
         run(&nodes, node);
@@ -119,10 +109,8 @@ async fn databases_stay_equal_however_often_nodes_are_killed() {
         acknowledged_numbers.extend(writer.await.unwrap());
     }
 
-    let files: Vec<PathBuf> = NODES
-        .iter()
-        .map(|node| cluster.data(*node).with_extension("sqlite"))
-        .collect();
+    let files: Vec<PathBuf> =
+        NODES.iter().map(|node| cluster.data(*node).with_extension("sqlite")).collect();
     let contents = timeout(TIMEOUT, async {
         loop {
             let contents: Vec<_> = files.iter().flat_map(|file| content(file)).collect();
@@ -135,21 +123,11 @@ async fn databases_stay_equal_however_often_nodes_are_killed() {
     });
     let contents = contents.await.expect("all nodes catch up");
     println!("{KILL_COUNT} kills, {} rows", acknowledged_numbers.len());
-    assert!(
-        contents.iter().all(|content| *content == contents[0]),
-        "databases differ"
-    );
+    assert!(contents.iter().all(|content| *content == contents[0]), "databases differ");
     let stored_numbers: Vec<i64> = contents[0].1.iter().map(|(number, _)| *number).collect();
     let distinct_numbers: BTreeSet<i64> = stored_numbers.iter().copied().collect();
-    assert_eq!(
-        stored_numbers.len(),
-        distinct_numbers.len(),
-        "a command was executed twice"
-    );
-    assert_eq!(
-        distinct_numbers, acknowledged_numbers,
-        "rows that were acknowledged"
-    );
+    assert_eq!(stored_numbers.len(), distinct_numbers.len(), "a command was executed twice");
+    assert_eq!(distinct_numbers, acknowledged_numbers, "rows that were acknowledged");
 
     // A node that is still replaying its log may report no checksum, so wait for a verdict.
     let operator = cluster.operator().unwrap();
@@ -174,9 +152,7 @@ async fn databases_stay_equal_however_often_nodes_are_killed() {
     let program = env!("CARGO_BIN_EXE_replicated_sqlite").into();
     let recovered_nodes = Processes::new(program, dir.join("recovered"), 1);
     let survivor_dir = cluster.data(NODES[0]);
-    recovered_nodes
-        .ask(&["recover", survivor_dir.to_str().unwrap()])
-        .unwrap();
+    recovered_nodes.ask(&["recover", survivor_dir.to_str().unwrap()]).unwrap();
     run(&recovered_nodes, NODES[0]);
     let count = recovered_nodes.ask(&["sql", "SELECT count(*) FROM numbers"]);
     assert_eq!(count, Ok(stored_numbers.len().to_string()));
@@ -194,10 +170,7 @@ async fn queries_return_rows_and_nondeterministic_commands_are_rejected() {
         ),
         Ok(String::new())
     );
-    assert_eq!(
-        run_sql("SELECT * FROM people ORDER BY born"),
-        Ok("Ada\t1815\nAlan\t1912".into())
-    );
+    assert_eq!(run_sql("SELECT * FROM people ORDER BY born"), Ok("Ada\t1815\nAlan\t1912".into()));
     assert_eq!(
         run_sql("UPDATE people SET born = 1 WHERE name = 'Ada' RETURNING born"),
         Ok("1".into())
@@ -243,18 +216,13 @@ async fn texts_that_sqlite_cannot_interrupt_are_rejected() {
     let run_sql = |text: &str| nodes.ask(&["sql", text]);
     run_sql("CREATE TABLE t (x); INSERT INTO t VALUES (1)").unwrap();
     let levels = (1..=40).map(|n| format!(", c{n} AS (SELECT x + x AS x FROM c{})", n - 1));
-    let doubling_query = format!(
-        "WITH c0 AS (SELECT x FROM t){} SELECT x FROM c40",
-        levels.collect::<String>()
-    );
+    let doubling_query =
+        format!("WITH c0 AS (SELECT x FROM t){} SELECT x FROM c40", levels.collect::<String>());
     let quadratic_query = "SELECT instr(hex(zeroblob(7000000)), hex(zeroblob(3000000)) || 'x')";
     for query in [doubling_query.as_str(), quadratic_query] {
         for text in [query.to_owned(), format!("INSERT INTO t {query}")] {
             let reason = run_sql(&text).expect_err(&text);
-            assert!(
-                reason.contains("too much time, memory or space"),
-                "{reason}"
-            );
+            assert!(reason.contains("too much time, memory or space"), "{reason}");
         }
     }
     run_sql("INSERT INTO t VALUES (2)").unwrap();

@@ -72,10 +72,7 @@ impl Nodes {
     /// Starts a node, and returns the time until it has every committed command.
     async fn start(&self, node: NodeId, args: &[&str]) -> Duration {
         let addresses: Vec<_> = self.addresses.iter().map(ToString::to_string).collect();
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.log(node));
+        let log = File::options().create(true).append(true).open(self.log(node));
         let started_at = Instant::now();
         let mut command = Command::new(env!("CARGO_BIN_EXE_replicated_sqlite"));
         command.arg(&self.dir).arg(addresses.join(",")).args(args);
@@ -179,12 +176,8 @@ async fn a_large_database_needs_little_memory_and_survives_kills() {
     let temp_dir = TempDir::new().unwrap();
     let dir = temp_dir.path().join("cluster");
     let cluster = ClusterDir::open_or_create(&dir, &addresses).unwrap();
-    let nodes = Nodes {
-        dir,
-        addresses,
-        children: Mutex::default(),
-        peak_kib_by_node: Mutex::default(),
-    };
+    let nodes =
+        Nodes { dir, addresses, children: Mutex::default(), peak_kib_by_node: Mutex::default() };
     let database_file = |node| cluster.data(node).with_extension("sqlite");
     let [node_1, node_2, lost_node, blank_node] = [1, 2, 3, 4].map(NodeId);
     tokio::join!(nodes.run(node_1), nodes.run(node_2), nodes.run(lost_node));
@@ -201,13 +194,7 @@ async fn a_large_database_needs_little_memory_and_survives_kills() {
     let writers: Vec<_> = (0..WRITER_COUNT).map(write).collect();
     let log_progress = |event: String| {
         let (seconds, megabytes) = (started_at.elapsed().as_secs(), load.bytes() / 1_000_000);
-        let peak = nodes
-            .peak_kib_by_node
-            .lock()
-            .unwrap()
-            .values()
-            .max()
-            .copied();
+        let peak = nodes.peak_kib_by_node.lock().unwrap().values().max().copied();
         let peak = peak.unwrap_or_default() >> 10;
         println!("{seconds:5} s {megabytes:6} MB, peak {peak:3} MiB  {event}");
     };
@@ -218,20 +205,14 @@ async fn a_large_database_needs_little_memory_and_survives_kills() {
             assert!(!writers.iter().any(|writer| writer.is_finished()));
             sleep(Duration::from_millis(100)).await;
         }
-        log_progress(format!(
-            "node {lost_node} is replaced by the blank node {blank_node}"
-        ));
+        log_progress(format!("node {lost_node} is replaced by the blank node {blank_node}"));
         nodes.kill(lost_node);
         fs::remove_dir_all(cluster.data(lost_node)).unwrap();
         fs::remove_file(database_file(lost_node)).unwrap();
         let removal = until_known(TIMEOUT, |remaining| operator.remove(lost_node, remaining));
         removal.await.unwrap();
-        let catch_up_time = nodes
-            .start(blank_node, &["join", "4", &blank_address])
-            .await;
-        log_progress(format!(
-            "node {blank_node} has caught up in {catch_up_time:.1?}"
-        ));
+        let catch_up_time = nodes.start(blank_node, &["join", "4", &blank_address]).await;
+        log_progress(format!("node {blank_node} has caught up in {catch_up_time:.1?}"));
 
         let mut restart_times = Vec::new();
         loop {
@@ -244,9 +225,7 @@ async fn a_large_database_needs_little_memory_and_survives_kills() {
             let node = [node_1, node_2, blank_node][(random_bits / 1_000 % 3) as usize];
             nodes.kill(node);
             let restart_time = nodes.run(node).await;
-            log_progress(format!(
-                "node {node} serves {restart_time:.2?} after SIGKILL"
-            ));
+            log_progress(format!("node {node} serves {restart_time:.2?} after SIGKILL"));
             restart_times.push(restart_time);
             if is_last {
                 break;
@@ -285,10 +264,8 @@ async fn a_large_database_needs_little_memory_and_survives_kills() {
     let peak_kib_by_node = nodes.peak_kib_by_node.lock().unwrap().clone();
     let last_restart_time = *restart_times.last().unwrap();
     restart_times.sort();
-    let (median_restart, slowest_restart) = (
-        restart_times[restart_times.len() / 2],
-        restart_times[restart_times.len() - 1],
-    );
+    let (median_restart, slowest_restart) =
+        (restart_times[restart_times.len() / 2], restart_times[restart_times.len() - 1]);
     println!("database: {file_bytes} bytes, {row_count} rows, {acknowledged_rows} acknowledged");
     for (node, peak_kib) in &peak_kib_by_node {
         println!("node {node}: peak resident memory {} MiB", peak_kib >> 10);
@@ -304,13 +281,6 @@ async fn a_large_database_needs_little_memory_and_survives_kills() {
     assert!(is_complete, "rows were lost or duplicated");
     assert!(acknowledged_rows * ROW_BYTES >= target_bytes);
     assert_eq!(peak_kib_by_node.len(), 4, "every node was sampled");
-    assert!(
-        peak_kib_by_node
-            .values()
-            .all(|peak_kib| *peak_kib < MEMORY_MAX_MIB << 10)
-    );
-    assert!(
-        slowest_restart <= RESTART_TIME_MAX,
-        "a restart took {slowest_restart:?}"
-    );
+    assert!(peak_kib_by_node.values().all(|peak_kib| *peak_kib < MEMORY_MAX_MIB << 10));
+    assert!(slowest_restart <= RESTART_TIME_MAX, "a restart took {slowest_restart:?}");
 }

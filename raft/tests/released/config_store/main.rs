@@ -63,16 +63,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
             value: bytes(value),
         },
         ["delete", key] => Operation::Delete { key: bytes(key) },
-        ["list", prefix] => Operation::List {
-            prefix: bytes(prefix),
-        },
+        ["list", prefix] => Operation::List { prefix: bytes(prefix) },
         ["watch", prefix] => return watch(&mut session, prefix).await,
-        ["grant", seconds] => Operation::Grant {
-            ttl: seconds.parse::<u64>()? * 1000,
-        },
-        ["keep", lease] => Operation::KeepAlive {
-            lease: lease.parse()?,
-        },
+        ["grant", seconds] => Operation::Grant { ttl: seconds.parse::<u64>()? * 1000 },
+        ["keep", lease] => Operation::KeepAlive { lease: lease.parse()? },
         _ => return Err(USAGE.into()),
     };
     print(ask(&mut session, &operation).await?)
@@ -83,11 +77,7 @@ fn bytes(text: &str) -> bytes::Bytes {
 }
 
 fn put(key: &str, value: &str, lease: Option<u64>) -> Operation {
-    Operation::Put {
-        key: bytes(key),
-        value: bytes(value),
-        lease,
-    }
+    Operation::Put { key: bytes(key), value: bytes(value), lease }
 }
 
 async fn ask(session: &mut Session, operation: &Operation) -> Result<Outcome, Box<dyn Error>> {
@@ -104,10 +94,7 @@ fn print(outcome: Outcome) -> Result<(), Box<dyn Error>> {
         Outcome::Lease { lease } => println!("{lease}"),
         Outcome::List { entries } => {
             for (key, value) in entries {
-                let (key, value) = (
-                    String::from_utf8_lossy(&key),
-                    String::from_utf8_lossy(&value),
-                );
+                let (key, value) = (String::from_utf8_lossy(&key), String::from_utf8_lossy(&value));
                 println!("{key} {value}");
             }
         }

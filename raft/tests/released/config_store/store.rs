@@ -160,11 +160,7 @@ impl Store {
             None => self.entries.remove(&key),
         };
         self.revision = revision;
-        self.history.push_back(Change {
-            revision,
-            key,
-            value,
-        });
+        self.history.push_back(Change { revision, key, value });
         // Whole revisions only: the end of a lease changes many keys at once.
         while self.history.len() > HISTORY
             && let Some(oldest) = self.history.pop_front()
@@ -177,11 +173,7 @@ impl Store {
         if lease.is_some_and(|lease| !self.leases.contains_key(&lease)) {
             return Outcome::Missing {};
         }
-        let entry = Entry {
-            value,
-            revision,
-            lease,
-        };
+        let entry = Entry { value, revision, lease };
         self.change(revision, key, Some(entry));
         Outcome::Done { revision }
     }
@@ -195,12 +187,8 @@ impl Store {
         self.clock.hear(tick);
         let now = self.now();
         let over = |lease: &Lease| lease.ends <= now;
-        let ended: Vec<u64> = self
-            .leases
-            .iter()
-            .filter(|(_, lease)| over(lease))
-            .map(|(id, _)| *id)
-            .collect();
+        let ended: Vec<u64> =
+            self.leases.iter().filter(|(_, lease)| over(lease)).map(|(id, _)| *id).collect();
         for lease in ended {
             self.leases.remove(&lease);
             let held = |entry: &Entry| entry.lease == Some(lease);
@@ -216,10 +204,9 @@ impl Store {
     fn answer(&self, query: &Operation) -> Outcome {
         match query {
             Operation::Get { key } => match self.entries.get(key) {
-                Some(entry) => Outcome::Value {
-                    revision: entry.revision,
-                    value: entry.value.clone(),
-                },
+                Some(entry) => {
+                    Outcome::Value { revision: entry.revision, value: entry.value.clone() }
+                }
                 None => Outcome::Missing {},
             },
             Operation::List { prefix } => Outcome::List {
@@ -230,9 +217,9 @@ impl Store {
                     .map(|(key, entry)| (key.clone(), entry.value.clone()))
                     .collect(),
             },
-            Operation::Watch { after, .. } if *after < self.forgotten => Outcome::Forgotten {
-                revision: self.revision,
-            },
+            Operation::Watch { after, .. } if *after < self.forgotten => {
+                Outcome::Forgotten { revision: self.revision }
+            }
             Operation::Watch { prefix, after } => {
                 let first = self.history.partition_point(|c| c.revision <= *after);
                 let changes = self.history.range(first..);
@@ -251,11 +238,7 @@ impl Store {
     fn carry_out(&mut self, revision: u64, operation: Operation) -> Outcome {
         match operation {
             Operation::Put { key, value, lease } => self.put(revision, key, value, lease),
-            Operation::CompareAndSwap {
-                key,
-                revision: expected,
-                value,
-            } => {
+            Operation::CompareAndSwap { key, revision: expected, value } => {
                 let now = self.entries.get(&key).map_or(0, |entry| entry.revision);
                 if now != expected {
                     return Outcome::Mismatch { revision: now };
@@ -293,27 +276,10 @@ impl Store {
 /// A part of a snapshot.
 #[derive(Clone, Debug)]
 enum Piece {
-    Head {
-        clock: LogClock,
-        revision: u64,
-        forgotten: u64,
-    },
-    Lease {
-        id: u64,
-        ttl: u64,
-        ends: u64,
-    },
-    Entry {
-        key: Bytes,
-        value: Bytes,
-        revision: u64,
-        lease: Option<u64>,
-    },
-    Change {
-        revision: u64,
-        key: Bytes,
-        value: Option<Bytes>,
-    },
+    Head { clock: LogClock, revision: u64, forgotten: u64 },
+    Lease { id: u64, ttl: u64, ends: u64 },
+    Entry { key: Bytes, value: Bytes, revision: u64, lease: Option<u64> },
+    Change { revision: u64, key: Bytes, value: Option<Bytes> },
 }
 
 codec! {
@@ -350,19 +316,8 @@ impl StateMachine for Store {
 
     /// The bytes are shared with the state and encoded by whoever writes them.
     fn snapshot(&self) -> Self::Snapshot {
-        let Self {
-            clock,
-            revision,
-            forgotten,
-            entries,
-            leases,
-            history,
-        } = self.clone();
-        let head = Piece::Head {
-            clock,
-            revision,
-            forgotten,
-        };
+        let Self { clock, revision, forgotten, entries, leases, history } = self.clone();
+        let head = Piece::Head { clock, revision, forgotten };
         let leases = leases.into_iter().map(|(id, lease)| Piece::Lease {
             id,
             ttl: lease.ttl,
@@ -387,36 +342,19 @@ impl StateMachine for Store {
         *self = Self::default();
         for chunk in chunks {
             match Piece::decode(chunk).map_err(|_| "not a piece of a store")? {
-                Piece::Head {
-                    clock,
-                    revision,
-                    forgotten,
-                } => (self.clock, self.revision, self.forgotten) = (clock, revision, forgotten),
+                Piece::Head { clock, revision, forgotten } => {
+                    (self.clock, self.revision, self.forgotten) = (clock, revision, forgotten)
+                }
                 Piece::Lease { id, ttl, ends } => {
                     self.leases.insert(id, Lease { ttl, ends });
                 }
-                Piece::Entry {
-                    key,
-                    value,
-                    revision,
-                    lease,
-                } => {
-                    let entry = Entry {
-                        value,
-                        revision,
-                        lease,
-                    };
+                Piece::Entry { key, value, revision, lease } => {
+                    let entry = Entry { value, revision, lease };
                     self.entries.insert(key, entry);
                 }
-                Piece::Change {
-                    revision,
-                    key,
-                    value,
-                } => self.history.push_back(Change {
-                    revision,
-                    key,
-                    value,
-                }),
+                Piece::Change { revision, key, value } => {
+                    self.history.push_back(Change { revision, key, value })
+                }
             }
         }
         Ok(())

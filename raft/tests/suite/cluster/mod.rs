@@ -14,15 +14,10 @@ pub(crate) type Node = manual_cluster::Node<Raft>;
 
 /// The configuration of `node` in a group of the voters 1 to `voter_count`.
 pub(crate) fn config(node: u16, voter_count: u16) -> Config {
-    let member = |node| Member {
-        node: NodeId(node),
-        disk: Default::default(),
-        context: Default::default(),
-    };
-    let members = Membership {
-        voters: (1..=voter_count).map(member).collect(),
-        ..Membership::default()
-    };
+    let member =
+        |node| Member { node: NodeId(node), disk: Default::default(), context: Default::default() };
+    let members =
+        Membership { voters: (1..=voter_count).map(member).collect(), ..Membership::default() };
     Config::new(NodeId(node), members)
 }
 
@@ -61,10 +56,7 @@ impl NodeExt for Node {
     }
 
     fn propose(&mut self, commands: Commands) {
-        self.batch([Input::Request(Request::Propose {
-            token: None,
-            commands,
-        })]);
+        self.batch([Input::Request(Request::Propose { token: None, commands })]);
     }
 
     fn report_snapshot(&mut self, index: Index, epoch: Epoch) -> Manifest {
@@ -76,9 +68,7 @@ impl NodeExt for Node {
             coming: Vec::new(),
             size: 0,
         };
-        self.batch([Input::Request(Request::SnapshotTaken(Box::new(
-            manifest.clone(),
-        )))]);
+        self.batch([Input::Request(Request::SnapshotTaken(Box::new(manifest.clone())))]);
         manifest
     }
 
@@ -119,10 +109,7 @@ impl Group {
         while self.0.iter().any(|node| !node.outbox.is_empty()) {
             let mut inboxes = vec![Vec::new(); self.0.len()];
             for (from, node) in (1..).map(NodeId).zip(&mut self.0) {
-                for (to, message) in node
-                    .outbox
-                    .drain(..)
-                    .filter(|(to, _)| Some(*to) != down_node)
+                for (to, message) in node.outbox.drain(..).filter(|(to, _)| Some(*to) != down_node)
                 {
                     on_message(from, &message);
                     inboxes[usize::from(to.0) - 1].push(Input::Receive { from, message });

@@ -69,10 +69,8 @@ impl OnDiskStore {
     }
 
     fn commit_transaction(&self) {
-        let omits_index = matches!(
-            self.bug,
-            Some(DiskBug::IndexLagsState | DiskBug::IndexInSeparateTransaction)
-        );
+        let omits_index =
+            matches!(self.bug, Some(DiskBug::IndexLagsState | DiskBug::IndexInSeparateTransaction));
         self.update_disk(|saved_state| {
             let previous_applied = saved_state.applied;
             saved_state.clone_from(&self.working_state);
@@ -97,10 +95,7 @@ impl OnDiskStore {
 
 impl StateMachine for OnDiskStore {
     fn apply(&mut self, index: Index, command: &[u8]) -> Bytes {
-        assert!(
-            index > self.working_state.applied,
-            "entry {index} is applied again"
-        );
+        assert!(index > self.working_state.applied, "entry {index} is applied again");
         let result = self.working_state.store.apply(index, command);
         self.working_state.applied = index;
         self.working_state.results.insert(index, result.clone());
@@ -125,11 +120,7 @@ impl StateMachine for OnDiskStore {
             FlushMode::Lagging => {}
         }
         let disks = self.disks.borrow();
-        Some(
-            disks
-                .get(&self.node)
-                .map_or(Index::ZERO, |saved_state| saved_state.applied),
-        )
+        Some(disks.get(&self.node).map_or(Index::ZERO, |saved_state| saved_state.applied))
     }
 
     fn applied_result(&self, index: Index) -> Option<Bytes> {
@@ -163,9 +154,7 @@ impl StateMachine for OnDiskStore {
 
     fn restore(&mut self, mut chunks: impl Iterator<Item = Bytes>) -> Result<(), &'static str> {
         let applied = chunks.next().ok_or("it does not say how far it is")?;
-        let applied = str::from_utf8(&applied)
-            .ok()
-            .and_then(|text| text.parse().ok());
+        let applied = str::from_utf8(&applied).ok().and_then(|text| text.parse().ok());
         self.working_state.store.restore(chunks)?;
         if self.bug == Some(DiskBug::RestoreDropsAWord) {
             self.working_state.store.words.pop_last();
@@ -180,10 +169,7 @@ impl StateMachine for OnDiskStore {
 #[test]
 fn a_state_on_disk_has_each_command_applied_once() {
     let totals = OnDiskStore::machine_test(None).hold::<Raft>(0..500);
-    println!(
-        "{} events, {:?}, {:?}",
-        totals.events, totals.snapshots, totals.checks
-    );
+    println!("{} events, {:?}, {:?}", totals.events, totals.snapshots, totals.checks);
     assert!(totals.checks["replicas have the same state"] > 50_000);
     assert!(totals.checks[CRASH_CHECK_NAME] > 10);
 }
@@ -194,11 +180,7 @@ fn replicas_on_disk_agree_whether_flushes_are_immediate_or_lag() {
         let totals = OnDiskStore::machine_test_with(None, flush_mode).hold::<Raft>(0..100);
         println!("{:?}, {:?}", totals.snapshots, totals.checks);
         let (stored_count, received_count) = totals.snapshots;
-        assert!(
-            stored_count > 500 && received_count > 10,
-            "{:?}",
-            totals.snapshots
-        );
+        assert!(stored_count > 500 && received_count > 10, "{:?}", totals.snapshots);
     }
 }
 
@@ -223,9 +205,7 @@ fn the_crash_check_is_not_counted_without_a_may_crash_call() {
 
 #[test]
 fn with_copies_restores_a_state_on_disk_from_each_snapshot() {
-    let totals = OnDiskStore::machine_test(None)
-        .with_copies()
-        .hold::<Raft>(0..100);
+    let totals = OnDiskStore::machine_test(None).with_copies().hold::<Raft>(0..100);
     assert!(totals.checks["snapshots restore the state"] > 100);
 }
 
@@ -235,10 +215,7 @@ fn a_state_on_disk_that_restores_too_little_is_found_within_five_seeds() {
     let test = OnDiskStore::machine_test(Some(DiskBug::RestoreDropsAWord)).with_copies();
     let violation = (0..5).find_map(|seed| test.run::<Raft>(seed).violation);
     let violation = violation.expect("it survives 5 seeds");
-    assert_eq!(
-        violation.property, "snapshots restore the state",
-        "{violation}"
-    );
+    assert_eq!(violation.property, "snapshots restore the state", "{violation}");
 }
 
 #[test]

@@ -14,9 +14,7 @@ fn nodes_and_clients_outlive_their_certificates() {
         let validity = Duration::from_secs(10);
         for name in ["node-1", "node-2", "node-3", "client"] {
             let file = |extension: &str| dir.join(format!("{name}.{extension}"));
-            authority
-                .renew(&file("pem"), &file("key"), validity)
-                .unwrap();
+            authority.renew(&file("pem"), &file("key"), validity).unwrap();
         }
         let expired_at = wall_clock() + validity + Duration::from_secs(1);
         // Without the CA key, an operator renews certificates elsewhere and copies them here.
@@ -30,10 +28,7 @@ fn nodes_and_clients_outlive_their_certificates() {
         let mut session = group.session().await;
         assert_eq!(session.call("a").await.unwrap(), "a");
         fs::rename(&moved_key, &key).unwrap();
-        until("the first certificates have expired", || {
-            wall_clock() > expired_at
-        })
-        .await;
+        until("the first certificates have expired", || wall_clock() > expired_at).await;
         assert_eq!(session.call("b").await.unwrap(), "b");
     });
 }

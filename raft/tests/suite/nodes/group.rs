@@ -53,9 +53,7 @@ pub(crate) struct Group {
 
 impl Group {
     pub(crate) fn new() -> Self {
-        Self {
-            dir: TestDir::new(3),
-        }
+        Self { dir: TestDir::new(3) }
     }
 
     /// Small segments, and a snapshot every 32 KiB of commands.
@@ -73,12 +71,8 @@ impl Group {
         slots: &Slots,
         configure: impl FnOnce(&mut Settings<Raft>),
     ) -> Result<ReplicaNode<Raft>, StartError> {
-        let limits = Limits {
-            snapshot_bytes: 32 << 10,
-            ..Limits::default()
-        };
-        self.start_machine(id, slots.clone(), limits, configure)
-            .await
+        let limits = Limits { snapshot_bytes: 32 << 10, ..Limits::default() };
+        self.start_machine(id, slots.clone(), limits, configure).await
     }
 
     pub(crate) async fn start_machine<S: StateMachine + Send + 'static>(

@@ -23,21 +23,13 @@ async fn a_node_joins_by_one_call_and_counts_after_another_is_removed() {
 
     let (new_id, address) = (NodeId(4), free_addresses(1)[0]);
     let join = async || {
-        let join_future = group
-            .dir
-            .join::<Raft, _>(new_id, address, slots[3].clone(), TIMEOUT);
+        let join_future = group.dir.join::<Raft, _>(new_id, address, slots[3].clone(), TIMEOUT);
         join_future.await.unwrap()
     };
     let node = join().await;
     let is_voter = || {
         let group = node.group();
-        group.is_some_and(|group| {
-            group
-                .members
-                .voters
-                .iter()
-                .any(|voter| voter.node == new_id)
-        })
+        group.is_some_and(|group| group.members.voters.iter().any(|voter| voter.node == new_id))
     };
     until("the new node knows that it votes", is_voter).await;
     let has_value = |text: &'static str| {
@@ -54,14 +46,8 @@ async fn a_node_joins_by_one_call_and_counts_after_another_is_removed() {
     let operator = group.dir.operator().unwrap();
     let removal_result =
         until_known(TIMEOUT, |remaining| operator.remove(NodeId(1), remaining)).await;
-    assert!(
-        matches!(removal_result, Ok(_) | Err(ManageError::Impossible)),
-        "{removal_result:?}"
-    );
-    let is_node_1_removed = || {
-        node.group()
-            .is_some_and(|group| group.member(NodeId(1)).is_none())
-    };
+    assert!(matches!(removal_result, Ok(_) | Err(ManageError::Impossible)), "{removal_result:?}");
+    let is_node_1_removed = || node.group().is_some_and(|group| group.member(NodeId(1)).is_none());
     until("it is let go", is_node_1_removed).await;
     drop(initial_members.remove(0));
     session.call("c3").await.unwrap();

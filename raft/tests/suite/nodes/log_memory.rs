@@ -48,18 +48,12 @@ async fn evicted_entries_reach_a_late_follower_and_a_restarted_state_machine() {
     until("node 1 has applied everything", || has_all_slots(&slots[0])).await;
 
     let node_3 = start(&group, 3, &slots[2]).await;
-    until("node 3 has caught up", || {
-        states_are_equal(&slots[0], &slots[2])
-    })
-    .await;
+    until("node 3 has caught up", || states_are_equal(&slots[0], &slots[2])).await;
     assert_eq!(node_3.snapshots().received, 0);
 
     node_1.shutdown().await.unwrap();
     let replayed_state = Slots::default();
     let node_1 = start(&group, 1, &replayed_state).await;
-    until("node 1 has replayed its log", || {
-        states_are_equal(&replayed_state, &slots[2])
-    })
-    .await;
+    until("node 1 has replayed its log", || states_are_equal(&replayed_state, &slots[2])).await;
     until_log_memory_within(&node_1, Eviction::BYTES_DEFAULT).await;
 }

@@ -12,10 +12,7 @@ use consensus_core::{
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rf54_every_node_returns_the_latest_acknowledged_write() {
     let group = Group::new();
-    let limits = Limits {
-        reads_anywhere: true,
-        ..Limits::default()
-    };
+    let limits = Limits { reads_anywhere: true, ..Limits::default() };
     let mut nodes = Vec::new();
     for id in 1..=3 {
         let node = group.start_machine(id, KeyValue::default(), limits, |_| {});
@@ -31,10 +28,7 @@ async fn rf54_every_node_returns_the_latest_acknowledged_write() {
     let mut follower_read_count = 0;
     for value_byte in 0..30_u8 {
         let value = Bytes::copy_from_slice(&[value_byte]);
-        let put = Operation::Put {
-            key: key.clone(),
-            value: value.clone(),
-        };
+        let put = Operation::Put { key: key.clone(), value: value.clone() };
         session.call(kv::encode(&put)).await.unwrap();
         for node in &nodes {
             let get = kv::encode(&Operation::Get { key: key.clone() });
@@ -52,8 +46,5 @@ async fn rf54_every_node_returns_the_latest_acknowledged_write() {
             }
         }
     }
-    assert!(
-        follower_read_count > 20,
-        "{follower_read_count} reads at nodes that do not lead"
-    );
+    assert!(follower_read_count > 20, "{follower_read_count} reads at nodes that do not lead");
 }

@@ -52,12 +52,7 @@ impl StateMachine for CommandCounter {
 async fn start(cluster: &ClusterDir, node_count: usize) -> Vec<ReplicaNode<Raft>> {
     let mut nodes = Vec::new();
     for node in (1..).map(NodeId).take(node_count) {
-        nodes.push(
-            cluster
-                .start(node, CommandCounter::default())
-                .await
-                .unwrap(),
-        );
+        nodes.push(cluster.start(node, CommandCounter::default()).await.unwrap());
     }
     nodes
 }
@@ -80,15 +75,8 @@ async fn call(client: &Client, sequence: u64, body: &'static [u8]) -> u64 {
 async fn assert_session_continues(cluster: &ClusterDir, node_count: usize, last_sequence: u64) {
     let nodes = start(cluster, node_count).await;
     let client = cluster.client().unwrap();
-    assert_eq!(
-        call(&client, last_sequence, b"add").await,
-        last_sequence,
-        "it is repeated"
-    );
-    assert_eq!(
-        call(&client, last_sequence + 1, b"add").await,
-        last_sequence + 1
-    );
+    assert_eq!(call(&client, last_sequence, b"add").await, last_sequence, "it is repeated");
+    assert_eq!(call(&client, last_sequence + 1, b"add").await, last_sequence + 1);
     assert_eq!(call(&client, 1, b"read").await, last_sequence + 1);
     for node in nodes {
         node.shutdown().await.unwrap();
@@ -113,31 +101,18 @@ fn a_group_continues_from_a_backup_and_from_a_survivor_and_does_nothing_twice() 
         let members = (1..).map(NodeId).zip(old_addresses).collect();
         let operator = Client::connect(members, &identity, Limits::default(), None).unwrap();
         let backup_path = directory.path().join("afar.backup");
-        let backup = operator
-            .backup(&backup_path, &BackupOptions::default())
-            .await;
+        let backup = operator.backup(&backup_path, &BackupOptions::default()).await;
         assert_eq!(Backup::verify(&backup_path).unwrap(), backup.unwrap());
-        assert!(
-            client
-                .backup(&backup_path, &BackupOptions::default())
-                .await
-                .is_err()
-        );
+        assert!(client.backup(&backup_path, &BackupOptions::default()).await.is_err());
 
         // Entries after the snapshot that this leaves behind.
-        let local_backup = nodes[0]
-            .backup(&directory.path().join("local.backup"))
-            .await
-            .unwrap();
+        let local_backup = nodes[0].backup(&directory.path().join("local.backup")).await.unwrap();
         assert!(local_backup.manifest().index >= Index(1));
         for sequence in 21..=30 {
             assert_eq!(call(&client, sequence, b"add").await, sequence);
         }
         let running_node_read_result = Survivor::read::<Raft>(&old_cluster.data(NodeId(1)));
-        assert!(
-            running_node_read_result.is_err(),
-            "a node that runs is no survivor"
-        );
+        assert!(running_node_read_result.is_err(), "a node that runs is no survivor");
         for node in nodes {
             node.shutdown().await.unwrap();
         }

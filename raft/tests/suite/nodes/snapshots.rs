@@ -36,21 +36,14 @@ async fn a_follower_that_was_away_catches_up_through_a_snapshot() {
             write(&mut session, 8).await;
         }
     };
-    timeout(TIMEOUT, write_until_truncated)
-        .await
-        .expect("logs are shortened");
+    timeout(TIMEOUT, write_until_truncated).await.expect("logs are shortened");
     until("only the newest snapshots stay", || {
-        [1, 2]
-            .iter()
-            .all(|id| group.files(*id, ".snapshot").len() <= 2)
+        [1, 2].iter().all(|id| group.files(*id, ".snapshot").len() <= 2)
     })
     .await;
 
     let mut node_3 = group.start(3, &slots[2]).await.unwrap();
-    until("node 3 has caught up", || {
-        states_are_equal(&slots[0], &slots[2])
-    })
-    .await;
+    until("node 3 has caught up", || states_are_equal(&slots[0], &slots[2])).await;
     assert!(node_3.snapshots().received > 0, "{:?}", node_3.snapshots());
     until("a sender has heard that all of it arrived", || {
         node_1.snapshots().sent + node_2.snapshots().sent > 0
@@ -60,18 +53,13 @@ async fn a_follower_that_was_away_catches_up_through_a_snapshot() {
     // Stop another node, so that every write needs node 3.
     node_1.shutdown().await.unwrap();
     write(&mut session, 24).await;
-    until("node 3 applies the later entries", || {
-        states_are_equal(&slots[1], &slots[2])
-    })
-    .await;
+    until("node 3 applies the later entries", || states_are_equal(&slots[1], &slots[2])).await;
 
     node_3.shutdown().await.unwrap();
     let fresh_state = Slots::default();
     node_3 = group.start(3, &fresh_state).await.unwrap();
-    until("node 3 restores the received snapshot", || {
-        states_are_equal(&fresh_state, &slots[1])
-    })
-    .await;
+    until("node 3 restores the received snapshot", || states_are_equal(&fresh_state, &slots[1]))
+        .await;
     drop((node_2, node_3));
 }
 
@@ -96,18 +84,9 @@ async fn a_node_whose_snapshot_is_damaged_stops_and_names_the_file() {
 
     let state = Slots::default();
     let mut node_2 = group.start(2, &state).await.unwrap();
-    let error = node_2
-        .wait()
-        .await
-        .expect_err("it must not serve")
-        .to_string();
-    let error_names_file = files
-        .iter()
-        .any(|file| error.contains(&*file.to_string_lossy()));
-    assert!(
-        error_names_file && error.contains("damaged at byte"),
-        "{error}"
-    );
+    let error = node_2.wait().await.expect_err("it must not serve").to_string();
+    let error_names_file = files.iter().any(|file| error.contains(&*file.to_string_lossy()));
+    assert!(error_names_file && error.contains("damaged at byte"), "{error}");
     assert!(state.0.lock().unwrap().is_empty(), "nothing was restored");
     drop(node_1);
 }
@@ -125,14 +104,8 @@ fn an_interrupted_transfer_resumes_at_its_offset() {
         };
         let group = Group::new();
         let slots: [Slots; 3] = Default::default();
-        let node_1 = group
-            .start_with(1, &slots[0], throttle_transfers)
-            .await
-            .unwrap();
-        let _node_2 = group
-            .start_with(2, &slots[1], throttle_transfers)
-            .await
-            .unwrap();
+        let node_1 = group.start_with(1, &slots[0], throttle_transfers).await.unwrap();
+        let _node_2 = group.start_with(2, &slots[1], throttle_transfers).await.unwrap();
         let mut session = group.session().await;
         for slot in 0..64 {
             session.call(vec![slot; 16 << 10]).await.unwrap();
@@ -145,24 +118,12 @@ fn an_interrupted_transfer_resumes_at_its_offset() {
             settings.link = Some(link.clone());
         });
         let node_3 = node_3.await.unwrap();
-        let received_bytes = || {
-            node_3
-                .snapshots()
-                .receiving
-                .map_or(0, |transfer| transfer.bytes)
-        };
+        let received_bytes = || node_3.snapshots().receiving.map_or(0, |transfer| transfer.bytes);
         until("a third has arrived", || received_bytes() > 300 << 10).await;
         link.command("isolate").unwrap();
-        until("its connections are lost", || {
-            node_3.round_trips().is_empty()
-        })
-        .await;
+        until("its connections are lost", || node_3.round_trips().is_empty()).await;
         let bytes_before_heal = received_bytes();
-        assert!(
-            bytes_before_heal > 0,
-            "all of it had arrived: {:?}",
-            node_3.snapshots()
-        );
+        assert!(bytes_before_heal > 0, "all of it had arrived: {:?}", node_3.snapshots());
         link.command("heal").unwrap();
         until("it has everything", || {
             let snapshot_status = node_3.snapshots();
@@ -174,15 +135,8 @@ fn an_interrupted_transfer_resumes_at_its_offset() {
             snapshot_status.received > 0
         })
         .await;
-        until("node 3 has caught up", || {
-            states_are_equal(&slots[0], &slots[2])
-        })
-        .await;
-        assert_eq!(
-            node_1.progress().leadership.epoch,
-            epoch_before,
-            "there was no election"
-        );
+        until("node 3 has caught up", || states_are_equal(&slots[0], &slots[2])).await;
+        assert_eq!(node_1.progress().leadership.epoch, epoch_before, "there was no election");
     });
 }
 
@@ -200,8 +154,5 @@ async fn a_backed_up_snapshot_is_deleted_once_superseded() {
     let old_snapshots = group.files(1, ".snapshot");
     assert!(!old_snapshots.is_empty());
     write(&mut session, 40).await;
-    until("it is gone", || {
-        old_snapshots.iter().all(|file| !file.exists())
-    })
-    .await;
+    until("it is gone", || old_snapshots.iter().all(|file| !file.exists())).await;
 }

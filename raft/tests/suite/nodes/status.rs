@@ -29,12 +29,7 @@ impl FileFaults for HangingDisk {
     fn before_operation(&self, operation: FileOperation, _: &Path) -> io::Result<()> {
         if operation == FileOperation::Sync {
             let is_hanging = self.0.0.lock().unwrap();
-            drop(
-                self.0
-                    .1
-                    .wait_while(is_hanging, |is_hanging| *is_hanging)
-                    .unwrap(),
-            );
+            drop(self.0.1.wait_while(is_hanging, |is_hanging| *is_hanging).unwrap());
         }
         Ok(())
     }
@@ -53,31 +48,20 @@ async fn leadership_is_reported_with_epochs_that_only_grow() {
     assert_eq!(ready_progress.epoch, ready_progress.leadership.epoch);
 
     // Subscribe before the leader stops.
-    let follower_index = nodes
-        .iter()
-        .position(|node| node.id() != first_leader)
-        .unwrap();
+    let follower_index = nodes.iter().position(|node| node.id() != first_leader).unwrap();
     let mut leaderships = nodes[follower_index].leaderships();
     let mut last_leadership = leaderships.next().await.expect("it runs");
-    let leader_index = nodes
-        .iter()
-        .position(|node| node.id() == first_leader)
-        .unwrap();
+    let leader_index = nodes.iter().position(|node| node.id() == first_leader).unwrap();
     nodes.remove(leader_index).shutdown().await.unwrap();
     loop {
         let next_leadership = tokio::time::timeout(TIMEOUT, leaderships.next()).await;
-        let next_leadership = next_leadership
-            .expect("an election in time")
-            .expect("it runs");
+        let next_leadership = next_leadership.expect("an election in time").expect("it runs");
         assert!(
             next_leadership.epoch >= last_leadership.epoch,
             "{next_leadership:?} after {last_leadership:?}"
         );
         last_leadership = next_leadership;
-        if next_leadership
-            .leader
-            .is_some_and(|leader| leader != first_leader)
-        {
+        if next_leadership.leader.is_some_and(|leader| leader != first_leader) {
             break;
         }
     }
@@ -88,10 +72,7 @@ async fn leadership_is_reported_with_epochs_that_only_grow() {
     drop(nodes);
     let stream_end = async { while leaderships.next().await.is_some() {} };
     let stream_end = tokio::time::timeout(TIMEOUT, stream_end).await;
-    assert!(
-        stream_end.is_ok(),
-        "subscribers are notified of the shutdown"
-    );
+    assert!(stream_end.is_ok(), "subscribers are notified of the shutdown");
 }
 
 /// The status must never wait for an fsync.
@@ -131,10 +112,7 @@ async fn a_node_whose_disk_hangs_reports_it() {
         "\"sync_ns\":",
         "\"disk_backlog\":",
     ] {
-        assert!(
-            status_json.contains(expected_field),
-            "{expected_field} is not in {status_json}"
-        );
+        assert!(status_json.contains(expected_field), "{expected_field} is not in {status_json}");
     }
     disk.set_hanging(false);
     until("it continues", || {
@@ -175,10 +153,7 @@ async fn a_leader_whose_disk_hangs_steps_down() {
     session.call("before").await.unwrap();
     let ready_progress = nodes[0].wait_until_ready().await.expect("it runs");
     let first_leader = ready_progress.leadership.leader.expect("ready means led");
-    let hung_index = nodes
-        .iter()
-        .position(|node| node.id() == first_leader)
-        .unwrap();
+    let hung_index = nodes.iter().position(|node| node.id() == first_leader).unwrap();
     disks[hung_index].set_hanging(true);
     // Something must be written for a hung disk to show.
     let write_result = session.call(vec![b'w'; 100]).await;
@@ -227,10 +202,7 @@ async fn a_full_queue_is_rejected_and_has_room_again() {
     let handle = leader.handle();
     let client = ClientId(7);
     let session_response = handle.call(client, Sequence(0), bytes::Bytes::new()).await;
-    assert!(
-        matches!(session_response, Answer::Done(_)),
-        "{session_response:?}"
-    );
+    assert!(matches!(session_response, Answer::Done(_)), "{session_response:?}");
     // Submit from one task without yielding, faster than the service drains the queue.
     let calls: Vec<_> = (1..=2000u64)
         .map(|sequence| handle.call(client, Sequence(sequence), bytes::Bytes::from_static(b"x")))

@@ -38,20 +38,10 @@ impl StateMachine for LaggingMachine {
 impl Node<LaggingMachine> {
     /// Has opened a session at index 1. Every command fills the snapshot interval.
     fn with_lag(lag_commands: u64) -> Self {
-        let limits = Limits {
-            snapshot_bytes: 100,
-            snapshot_growth_percent: 100,
-            ..Limits::default()
-        };
+        let limits =
+            Limits { snapshot_bytes: 100, snapshot_growth_percent: 100, ..Limits::default() };
         let applied = Index::ZERO;
-        let mut node = Self::with_machine(
-            1,
-            LaggingMachine {
-                applied,
-                lag_commands,
-            },
-            limits,
-        );
+        let mut node = Self::with_machine(1, LaggingMachine { applied, lag_commands }, limits);
         node.call(0, Bytes::new());
         let commands = node.take_proposed();
         node.commit(commands);
@@ -103,9 +93,8 @@ fn a_follower_causes_one_full_snapshot_which_does_not_delay_later_checkpoints() 
     let mut node = Node::with_lag(0);
     let checkpoint = node.write().expect("one is due");
     assert_eq!(node.report(SnapshotReport::Kept(checkpoint.clone())), None);
-    let mut full_snapshot = node
-        .request_snapshot_for_follower(&checkpoint, 0)
-        .expect("it is ordered");
+    let mut full_snapshot =
+        node.request_snapshot_for_follower(&checkpoint, 0).expect("it is ordered");
     assert!(full_snapshot.completes(&checkpoint));
     assert_eq!(node.request_snapshot_for_follower(&checkpoint, 1), None);
     full_snapshot.size = 1 << 40;
@@ -119,15 +108,10 @@ fn a_full_snapshot_that_failed_is_repeated_only_after_a_pause() {
     let mut node = Node::with_lag(0);
     let checkpoint = node.write().expect("one is due");
     node.report(SnapshotReport::Kept(checkpoint.clone()));
-    let full_snapshot = node
-        .request_snapshot_for_follower(&checkpoint, 0)
-        .expect("it is ordered");
+    let full_snapshot = node.request_snapshot_for_follower(&checkpoint, 0).expect("it is ordered");
     assert_eq!(node.report(SnapshotReport::NotKept(full_snapshot.id)), None);
     assert_eq!(node.request_snapshot_for_follower(&checkpoint, 1), None);
-    assert_eq!(
-        node.request_snapshot_for_follower(&checkpoint, 60),
-        Some(full_snapshot)
-    );
+    assert_eq!(node.request_snapshot_for_follower(&checkpoint, 60), Some(full_snapshot));
 }
 
 /// Regression test: the leader waited for a commit, which needed the follower.
@@ -142,22 +126,11 @@ fn a_restarted_node_serves_a_follower_while_its_state_is_ahead_of_the_commit_ind
         panic!("a checkpoint is due");
     };
     let (applied, lag_commands) = (Index(9), 0);
-    let mut node = Node::with_machine(
-        1,
-        LaggingMachine {
-            applied,
-            lag_commands,
-        },
-        Limits::default(),
-    );
+    let mut node =
+        Node::with_machine(1, LaggingMachine { applied, lag_commands }, Limits::default());
     let checkpoint = manifest.clone();
     node.report(SnapshotReport::Opened { manifest, chunks });
-    let full_snapshot = node
-        .request_snapshot_for_follower(&checkpoint, 0)
-        .expect("it is ordered");
+    let full_snapshot = node.request_snapshot_for_follower(&checkpoint, 0).expect("it is ordered");
     assert!(full_snapshot.completes(&checkpoint));
-    assert!(
-        !full_snapshot.id.is_self_contained(),
-        "it must not become a backup"
-    );
+    assert!(!full_snapshot.id.is_self_contained(), "it must not become a backup");
 }

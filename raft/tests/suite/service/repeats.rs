@@ -22,24 +22,12 @@ impl Node {
             sequence: Sequence(sequence),
             body: put("value"),
         };
-        self.service.call(
-            Time::from_nanos(at_second * 1_000_000_000),
-            call,
-            &mut self.outbox,
-        );
-        let Request::Propose {
-            token: Some(token),
-            commands,
-        } = self.outbox.requests.pop()?
-        else {
+        self.service.call(Time::from_nanos(at_second * 1_000_000_000), call, &mut self.outbox);
+        let Request::Propose { token: Some(token), commands } = self.outbox.requests.pop()? else {
             panic!("a write is proposed")
         };
         let (first_index, epoch) = (Index(index), Epoch::of_term(term));
-        self.deliver(Event::Appended {
-            token,
-            first: first_index,
-            epoch,
-        });
+        self.deliver(Event::Appended { token, first: first_index, epoch });
         Some(commands)
     }
 }
@@ -61,21 +49,12 @@ fn leader_with_retried_command() -> (Node, Commands) {
 #[test]
 fn one_entry_gives_all_retries_their_result() {
     let (mut leader, command) = leader_with_retried_command();
-    assert!(
-        leader.call_and_append(4, 2, 3, 1).is_some(),
-        "another command"
-    );
+    assert!(leader.call_and_append(4, 2, 3, 1).is_some(), "another command");
     leader.commit(command);
     let result = leader.outbox.answers[0].1.clone();
     assert!(matches!(result, Answer::Done(_)));
-    assert_eq!(
-        leader.outbox.answers,
-        [2, 3, 1].map(|id| (CallId(id), result.clone()))
-    );
-    assert!(
-        leader.call_and_append(5, 1, 4, 1).is_some(),
-        "it is no longer in flight"
-    );
+    assert_eq!(leader.outbox.answers, [2, 3, 1].map(|id| (CallId(id), result.clone())));
+    assert!(leader.call_and_append(5, 1, 4, 1).is_some(), "it is no longer in flight");
 }
 
 #[test]
@@ -83,8 +62,5 @@ fn a_proposal_of_an_earlier_term_fails_its_retries_and_accepts_no_more() {
     let (mut leader, _) = leader_with_retried_command();
     leader.become_leader(3);
     assert!(leader.call_and_append(4, 1, 2, 3).is_some());
-    assert_eq!(
-        leader.outbox.answers,
-        [2, 3, 1].map(|id| (CallId(id), Answer::Unknown))
-    );
+    assert_eq!(leader.outbox.answers, [2, 3, 1].map(|id| (CallId(id), Answer::Unknown)));
 }

@@ -6,10 +6,8 @@ use std::time::Duration;
 /// A node that confirmed a read at index 3 as the leader, and was deposed before it applied anything.
 fn deposed_leader(successor: Option<NodeId>) -> (Node, CallId) {
     let mut node = Node::new(1, Limits::default());
-    let leader_changed = |leader, term| Event::LeaderChanged {
-        leader,
-        epoch: Epoch::of_term(term),
-    };
+    let leader_changed =
+        |leader, term| Event::LeaderChanged { leader, epoch: Epoch::of_term(term) };
     node.deliver(leader_changed(Some(NodeId(1)), 1));
     let read_call = node.call(1, kv::encode(&get()));
     let Some(Request::Read { token }) = node.outbox.requests.pop() else {

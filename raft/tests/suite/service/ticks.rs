@@ -30,10 +30,7 @@ impl StateMachine for TickMachine {
 fn a_tick_from_a_future_epoch_never_enters_the_log() {
     for (term, is_admitted) in [(2, true), (3, true), (4, false), (u64::MAX, false)] {
         let mut node = Node::with_machine(1, TickMachine, Limits::default());
-        node.deliver(Event::LeaderChanged {
-            leader: Some(NodeId(1)),
-            epoch: Epoch::of_term(3),
-        });
+        node.deliver(Event::LeaderChanged { leader: Some(NodeId(1)), epoch: Epoch::of_term(3) });
         let (epoch, mut body) = (Epoch::of_term(term), Vec::new());
         Tick { epoch, led: 0 }.put(&mut body);
         let call_id = node.call(1, body.into());

@@ -76,9 +76,7 @@ struct Bank;
 
 impl Perform for Bank {
     async fn perform(&self, client: &tokio_postgres::Client, work: Bytes) -> Result<(), Refusal> {
-        let parts = str::from_utf8(&work)
-            .ok()
-            .and_then(|work| work.split_once(' '));
+        let parts = str::from_utf8(&work).ok().and_then(|work| work.split_once(' '));
         let amount = parts.and_then(|(amount, _)| amount.parse::<i64>().ok());
         let (Some(amount), Some((_, name))) = (amount, parts) else {
             return Err("this is no payment".into());
@@ -142,10 +140,7 @@ async fn ask(client: &Client, node: NodeId, ask: &Ask) -> Anything<Told> {
     ask.encode(&mut body);
     // Nobody keeps sessions: what matters is the payment's name.
     let (nobody, once) = (ClientId(0), Sequence(1));
-    match client
-        .call_at(node, nobody, once, body.into(), PATIENCE)
-        .await?
-    {
+    match client.call_at(node, nobody, once, body.into(), PATIENCE).await? {
         Answer::Done(told) => Ok(Told::decode(told)?),
         Answer::Refused(refusal) => Err(refusal.into()),
         Answer::Unknown => Err("unknown: ask for the same payment again".into()),

@@ -23,9 +23,7 @@ impl Steps {
             return Ok(Self::default());
         };
         let (step, process) = text.split_once(':').ok_or("KILL_AT=STEP:PROCESS")?;
-        let process = process
-            .parse()
-            .map_err(|_| format!("`{process}` is no process"))?;
+        let process = process.parse().map_err(|_| format!("`{process}` is no process"))?;
         Ok(Self(Some((step.to_owned(), process))))
     }
 
@@ -43,9 +41,7 @@ fn kill(process: u32) -> io::Result<()> {
         0 => std::process::id(),
         other => other,
     };
-    Command::new("kill")
-        .args(["-9", &process.to_string()])
-        .status()?;
+    Command::new("kill").args(["-9", &process.to_string()]).status()?;
     Ok(())
 }
 

@@ -10,14 +10,8 @@ pub(crate) fn cluster(node_count: u16, options: &Options) -> Cluster {
 }
 
 pub(crate) fn options_for(presumption: Presumption) -> Options {
-    Options {
-        presumption,
-        ..Options::default()
-    }
+    Options { presumption, ..Options::default() }
 }
 
-pub(crate) const ALL_PRESUMPTIONS: [Presumption; 3] = [
-    Presumption::Abort,
-    Presumption::Commit,
-    Presumption::Nothing,
-];
+pub(crate) const ALL_PRESUMPTIONS: [Presumption; 3] =
+    [Presumption::Abort, Presumption::Commit, Presumption::Nothing];

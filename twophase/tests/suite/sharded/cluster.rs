@@ -48,12 +48,8 @@ impl Cluster {
         for node_index in 0..3 {
             world.start(node_index).expect("an empty disk");
         }
-        let mut cluster = Self {
-            world,
-            call_count: 0,
-            client: ClientId(1),
-            responses: BTreeMap::new(),
-        };
+        let mut cluster =
+            Self { world, call_count: 0, client: ClientId(1), responses: BTreeMap::new() };
         cluster.run_for(settle_time);
         cluster
     }
@@ -71,11 +67,7 @@ impl Cluster {
 
     pub(super) fn run_for(&mut self, duration: Duration) {
         let deadline = self.world.now() + duration;
-        while self
-            .world
-            .next()
-            .is_some_and(|next_event_at| next_event_at <= deadline)
-        {
+        while self.world.next().is_some_and(|next_event_at| next_event_at <= deadline) {
             self.step();
         }
     }
@@ -88,15 +80,9 @@ impl Cluster {
     ) -> CallId {
         self.call_count += 1;
         let id = CallId(self.call_count);
-        let call = Call {
-            id,
-            client: self.client,
-            sequence: Sequence(sequence),
-            body: encode(operation),
-        };
-        self.world
-            .call(node_index, call)
-            .expect("every property holds");
+        let call =
+            Call { id, client: self.client, sequence: Sequence(sequence), body: encode(operation) };
+        self.world.call(node_index, call).expect("every property holds");
         id
     }
 
@@ -150,11 +136,7 @@ pub(super) fn one_key_per_shard() -> [Bytes; 3] {
 }
 
 pub(super) fn add_operation(changes: &[(&Bytes, i64)]) -> Operation {
-    let steps = changes.iter().map(|(key, amount)| Step::Add {
-        key: (*key).clone(),
-        amount: *amount,
-    });
-    Operation::Transact {
-        steps: steps.collect(),
-    }
+    let steps =
+        changes.iter().map(|(key, amount)| Step::Add { key: (*key).clone(), amount: *amount });
+    Operation::Transact { steps: steps.collect() }
 }

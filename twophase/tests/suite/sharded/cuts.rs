@@ -41,23 +41,17 @@ struct ScanWorkload {
 impl ScanWorkload {
     fn abandon_scan(&mut self, now: Time) {
         self.scan = None;
-        self.history
-            .answered(0, now, &Answer::Refused(Refusal::Busy));
+        self.history.answered(0, now, &Answer::Refused(Refusal::Busy));
     }
 
     fn complete_scan(&mut self, mut scan: Scan) {
         let Ok(Operation::Read { keys }) = Operation::decode(self.closing().remove(0)) else {
             panic!("the workload closes with reads");
         };
-        let items = keys
-            .iter()
-            .map(|key| scan.items.remove(key).unwrap_or_default());
-        let values = Outcome::Values {
-            items: items.collect(),
-        };
+        let items = keys.iter().map(|key| scan.items.remove(key).unwrap_or_default());
+        let values = Outcome::Values { items: items.collect() };
         assert_eq!(scan.items, BTreeMap::new(), "keys that were never written");
-        self.history
-            .answered(0, scan.cut_at, &Answer::Done(encode(&values)));
+        self.history.answered(0, scan.cut_at, &Answer::Done(encode(&values)));
         self.completed_scan_count += 1;
     }
 }
@@ -147,11 +141,7 @@ fn a_scan_finds_the_keys_of_one_moment_under_all_faults() {
         totals.add(&outcome);
     }
     println!("{:?}", totals.checks);
-    assert!(
-        totals.checks["scans"] >= seeds.count() as u64,
-        "{:?}",
-        totals.checks
-    );
+    assert!(totals.checks["scans"] >= seeds.count() as u64, "{:?}", totals.checks);
 }
 
 #[cfg(feature = "faults")]
@@ -163,21 +153,13 @@ fn a_cut_that_does_not_wait_for_transactions_is_found() {
     let violation = (0..30).find_map(|seed| run_seed(seed, &plant_bug).violation);
     let property = violation.map(|violation| violation.property);
     assert!(
-        matches!(
-            property,
-            Some("conserved_totals" | "strict_serializability")
-        ),
+        matches!(property, Some("conserved_totals" | "strict_serializability")),
         "{property:?}"
     );
 }
 
 fn scan_operation(cut: Transaction, shard: u16) -> Operation {
-    Operation::Scan {
-        cut,
-        shard: NodeId(shard),
-        after: None,
-        bytes: 256 << 10,
-    }
+    Operation::Scan { cut, shard: NodeId(shard), after: None, bytes: 256 << 10 }
 }
 
 #[test]
@@ -200,27 +182,18 @@ fn a_cut_delays_a_transaction_by_a_few_messages_and_is_lost_with_its_leader() {
         panic!("no cut of three shards");
     };
     let page_call = cluster.call(0, 2, &scan_operation(cut, 2));
-    assert_eq!(
-        cluster.await_response(page_call).1,
-        Outcome::Page { items: Vec::new() }
-    );
+    assert_eq!(cluster.await_response(page_call).1, Outcome::Page { items: Vec::new() });
 
     let (host_index, _) = cluster.hosts()[&NodeId(2)];
     cluster.world.crash(host_index, None);
     let page_call = cluster.call((host_index + 1) % 3, 3, &scan_operation(cut, 2));
-    assert!(matches!(
-        cluster.await_response(page_call).1,
-        Outcome::Refused { .. }
-    ));
+    assert!(matches!(cluster.await_response(page_call).1, Outcome::Refused { .. }));
 }
 
 /// Each shard has one replica, and that of the coordinator dies when the others have voted.
 #[test]
 fn a_cut_whose_coordinator_is_lost_for_good_does_not_hold_the_other_shards() {
-    let options = ShardOptions {
-        replicas: Some(1),
-        ..ShardOptions::default()
-    };
+    let options = ShardOptions { replicas: Some(1), ..ShardOptions::default() };
     let mut cluster = Cluster::new(1, options, Duration::from_secs(2));
     cluster.call(0, 1, &Operation::Cut {});
     let in_doubt_shard_count = |cluster: &Cluster| {
@@ -233,17 +206,13 @@ fn a_cut_whose_coordinator_is_lost_for_good_does_not_hold_the_other_shards() {
     let coordinator = shard_of(&[], 3);
     let (host_index, _) = cluster.hosts()[&coordinator];
     cluster.world.crash(host_index, None);
-    let other_shard_key = one_key_per_shard()
-        .into_iter()
-        .find(|key| shard_of(key, 3) != coordinator);
+    let other_shard_key =
+        one_key_per_shard().into_iter().find(|key| shard_of(key, 3) != coordinator);
     let other_shard_key = other_shard_key.expect("there are three shards");
     cluster.client = ClientId(2);
     let started_at = cluster.world.now();
-    let payment_call = cluster.call(
-        (host_index + 1) % 3,
-        1,
-        &add_operation(&[(&other_shard_key, 1)]),
-    );
+    let payment_call =
+        cluster.call((host_index + 1) % 3, 1, &add_operation(&[(&other_shard_key, 1)]));
     let (responded_at, outcome) = cluster.await_response(payment_call);
     assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
     let (latency, timeout) = (responded_at.since(started_at), Limits::default().timeout);

@@ -12,10 +12,7 @@ fn commands_of_the_example_that_are_repeated_destroy_nothing() {
     let output = run_client("move ann bob 50 rent").unwrap();
     assert!(output.starts_with("committed"), "{output}");
     let error = run_client("move ann bob 5 rent").unwrap_err();
-    assert!(
-        error.contains("rent was moved before: ann bob 50"),
-        "{error}"
-    );
+    assert!(error.contains("rent was moved before: ann bob 50"), "{error}");
     let error = run_client("move ann bob 50 food").unwrap_err();
     assert!(error.contains("below zero"), "{error}");
 

@@ -41,24 +41,16 @@ const fn node_id(node_index: usize) -> NodeId {
 fn read_around_a_transfer(options: &ShardOptions) -> Vec<i64> {
     let (mut cluster, [first_leader, second_leader, reader]) = cluster_with_spread_leaders(options);
     let [source_key, target_key, _] = one_key_per_shard();
-    let payment_call = cluster.call(
-        first_leader,
-        1,
-        &add_operation(&[(&source_key, 10), (&target_key, 10)]),
-    );
+    let payment_call =
+        cluster.call(first_leader, 1, &add_operation(&[(&source_key, 10), (&target_key, 10)]));
     cluster.await_response(payment_call);
     cluster.run_for(MESSAGE_DELAY * 50);
-    cluster
-        .world
-        .distance(node_id(reader), node_id(second_leader), SLOW_LINK_DELAY);
+    cluster.world.distance(node_id(reader), node_id(second_leader), SLOW_LINK_DELAY);
     let keys = vec![source_key.clone(), target_key.clone()];
     let read_call = cluster.call(reader, 1, &Operation::Read { keys });
     cluster.run_for(MESSAGE_DELAY * 5);
-    let transfer_call = cluster.call(
-        first_leader,
-        2,
-        &add_operation(&[(&source_key, -3), (&target_key, 3)]),
-    );
+    let transfer_call =
+        cluster.call(first_leader, 2, &add_operation(&[(&source_key, -3), (&target_key, 3)]));
     cluster.await_response(transfer_call);
     cluster.read_values(read_call)
 }
@@ -75,22 +67,11 @@ fn a_read_completes_while_others_write_without_a_pause() {
     let (mut cluster, [first_leader, second_leader, reader]) =
         cluster_with_spread_leaders(&ShardOptions::default());
     let keys = one_key_per_shard();
-    let read_call = cluster.call(
-        reader,
-        1,
-        &Operation::Read {
-            keys: keys.to_vec(),
-        },
-    );
+    let read_call = cluster.call(reader, 1, &Operation::Read { keys: keys.to_vec() });
     let deadline = cluster.world.now() + Duration::from_secs(1);
     let mut writers: Vec<_> = (0..12)
         .map(|number| {
-            (
-                ClientId(10 + number),
-                [first_leader, second_leader][number as usize % 2],
-                0,
-                None,
-            )
+            (ClientId(10 + number), [first_leader, second_leader][number as usize % 2], 0, None)
         })
         .collect();
     while !cluster.responses.contains_key(&read_call) {
@@ -114,31 +95,19 @@ fn a_value_that_no_client_could_read_is_rejected() {
     let mut cluster = Cluster::new(1, ShardOptions::default(), Duration::from_secs(2));
     let [key, ..] = one_key_per_shard();
     let append = |value: Bytes| Operation::Transact {
-        steps: vec![Step::Append {
-            key: key.clone(),
-            value,
-        }],
+        steps: vec![Step::Append { key: key.clone(), value }],
     };
     let largest_value = vec![b'x'; (7 << 20) - 64];
     let write_call = cluster.call(0, 1, &append(largest_value.into()));
-    assert!(matches!(
-        cluster.await_response(write_call).1,
-        Outcome::Committed { .. }
-    ));
+    assert!(matches!(cluster.await_response(write_call).1, Outcome::Committed { .. }));
     let oversized_call = cluster.call(0, 2, &append("y".into()));
     let reason = refusal::TOO_LARGE.into();
-    assert_eq!(
-        cluster.await_response(oversized_call).1,
-        Outcome::Refused { reason }
-    );
+    assert_eq!(cluster.await_response(oversized_call).1, Outcome::Refused { reason });
     let read_call = cluster.call(1, 3, &Operation::Read { keys: vec![key] });
     let (_, Outcome::Values { items }) = cluster.await_response(read_call) else {
         panic!("it can be read");
     };
-    assert_eq!(
-        items[0].value.as_ref().map(Bytes::len),
-        Some((7 << 20) - 64)
-    );
+    assert_eq!(items[0].value.as_ref().map(Bytes::len), Some((7 << 20) - 64));
 }
 
 /// A transport drops longer messages, and the read would be tried again until its time is up.
@@ -170,19 +139,13 @@ fn a_read_that_exceeds_the_message_limit_is_rejected() {
     let steps = vec![put(&keys[0], 950_000)];
     let write_call = cluster.call(0, 21, &Operation::Transact { steps });
     let reason = refusal::TOO_LARGE.into();
-    assert_eq!(
-        cluster.await_response(write_call).1,
-        Outcome::Refused { reason }
-    );
+    assert_eq!(cluster.await_response(write_call).1, Outcome::Refused { reason });
 }
 
 /// The machine's metrics and `/readyz` then show that part of the store is unavailable.
 #[test]
 fn a_machine_reports_no_leader_while_one_of_its_shards_has_none() {
-    let options = ShardOptions {
-        replicas: Some(2),
-        ..ShardOptions::default()
-    };
+    let options = ShardOptions { replicas: Some(2), ..ShardOptions::default() };
     let mut cluster = Cluster::new(1, options, Duration::from_secs(2));
     let leaders = |cluster: &Cluster| {
         let node = |id| cluster.world.protocol(NodeId(id));
@@ -201,19 +164,12 @@ fn a_long_link_delays_a_read_and_does_not_prevent_it() {
     let (mut cluster, [first_leader, second_leader, reader]) =
         cluster_with_spread_leaders(&ShardOptions::default());
     let [first_key, second_key, _] = one_key_per_shard();
-    let payment_call = cluster.call(
-        first_leader,
-        1,
-        &add_operation(&[(&first_key, 1), (&second_key, 2)]),
-    );
+    let payment_call =
+        cluster.call(first_leader, 1, &add_operation(&[(&first_key, 1), (&second_key, 2)]));
     cluster.await_response(payment_call);
     for node_index in [first_leader, second_leader] {
-        cluster
-            .world
-            .distance(node_id(reader), node_id(node_index), SLOW_LINK_DELAY * 2);
-        cluster
-            .world
-            .distance(node_id(node_index), node_id(reader), SLOW_LINK_DELAY * 2);
+        cluster.world.distance(node_id(reader), node_id(node_index), SLOW_LINK_DELAY * 2);
+        cluster.world.distance(node_id(node_index), node_id(reader), SLOW_LINK_DELAY * 2);
     }
     let keys = vec![first_key, second_key];
     let read_call = cluster.call(reader, 1, &Operation::Read { keys });
@@ -225,12 +181,8 @@ fn a_long_link_delays_a_read_and_does_not_prevent_it() {
 fn a_write_without_a_session_is_executed_once_over_a_long_link() {
     let (mut cluster, [first_leader, _, caller]) =
         cluster_with_spread_leaders(&ShardOptions::default());
-    cluster
-        .world
-        .distance(node_id(caller), node_id(first_leader), SLOW_LINK_DELAY * 3);
-    cluster
-        .world
-        .distance(node_id(first_leader), node_id(caller), SLOW_LINK_DELAY * 3);
+    cluster.world.distance(node_id(caller), node_id(first_leader), SLOW_LINK_DELAY * 3);
+    cluster.world.distance(node_id(first_leader), node_id(caller), SLOW_LINK_DELAY * 3);
     let [key, ..] = one_key_per_shard();
     cluster.client = ClientId(0);
     for total in [10, 20] {
@@ -265,17 +217,11 @@ fn transact_around_a_cut(cut_links: &[(usize, usize)]) {
         ended_at.since(started_at)
     };
     let cold_latency = latency_of(&mut cluster, first_leader, 1);
-    assert!(
-        cold_latency < Duration::from_secs(2),
-        "took {cold_latency:?}"
-    );
+    assert!(cold_latency < Duration::from_secs(2), "took {cold_latency:?}");
     for sequence in 2..10 {
         let node_index = [first_leader, second_leader][sequence as usize % 2];
         let warm_latency = latency_of(&mut cluster, node_index, sequence);
-        assert!(
-            warm_latency < MESSAGE_DELAY * 30,
-            "took {warm_latency:?} by the known way"
-        );
+        assert!(warm_latency < MESSAGE_DELAY * 30, "took {warm_latency:?} by the known way");
         cluster.run_for(Duration::from_millis(sequence * 100));
     }
     assert_eq!(cluster.hosts(), initial_hosts, "no election did it");
@@ -334,14 +280,9 @@ fn commits_under_write_skew(options: &ShardOptions) -> usize {
     };
     let calls = [(0, second_leader), (1, first_leader)].map(|(read_key_index, slow_node)| {
         for node_index in [first_leader, second_leader] {
-            let extra_delay = if node_index == slow_node {
-                SLOW_LINK_DELAY
-            } else {
-                Duration::ZERO
-            };
-            cluster
-                .world
-                .distance(node_id(third_leader), node_id(node_index), extra_delay);
+            let extra_delay =
+                if node_index == slow_node { SLOW_LINK_DELAY } else { Duration::ZERO };
+            cluster.world.distance(node_id(third_leader), node_id(node_index), extra_delay);
         }
         cluster.client = ClientId(2 + read_key_index as u128);
         let call = cluster.call(third_leader, 1, &build_transaction(read_key_index));
@@ -364,10 +305,7 @@ mod planted {
     use consensus_core::sharded::PlantedBug;
 
     fn with_bug(bug: PlantedBug) -> ShardOptions {
-        ShardOptions {
-            fault: Some(bug),
-            ..ShardOptions::default()
-        }
+        ShardOptions { fault: Some(bug), ..ShardOptions::default() }
     }
 
     #[test]
@@ -378,42 +316,26 @@ mod planted {
 
     #[test]
     fn a_shard_that_is_only_read_and_unlocks_early_is_found() {
-        assert_eq!(
-            commits_under_write_skew(&with_bug(PlantedBug::ReadersUnlockEarly)),
-            2
-        );
+        assert_eq!(commits_under_write_skew(&with_bug(PlantedBug::ReadersUnlockEarly)), 2);
     }
 }
 
 /// Each transaction is prepared on its own shard before it reaches the other's.
 #[test]
 fn transactions_in_opposite_orders_commit_under_every_lock_policy() {
-    for policy in [
-        LockPolicy::NoWait,
-        LockPolicy::WaitDie,
-        LockPolicy::WoundWait,
-    ] {
+    for policy in [LockPolicy::NoWait, LockPolicy::WaitDie, LockPolicy::WoundWait] {
         let mut options = ShardOptions::default();
         options.store.policy = policy;
         let (mut cluster, [first_leader, second_leader, _]) = cluster_with_spread_leaders(&options);
         let [key, other_key, _] = one_key_per_shard();
-        let forward_call = cluster.call(
-            first_leader,
-            1,
-            &add_operation(&[(&key, 1), (&other_key, 1)]),
-        );
+        let forward_call =
+            cluster.call(first_leader, 1, &add_operation(&[(&key, 1), (&other_key, 1)]));
         cluster.client = ClientId(2);
-        let backward_call = cluster.call(
-            second_leader,
-            1,
-            &add_operation(&[(&other_key, 1), (&key, 1)]),
-        );
+        let backward_call =
+            cluster.call(second_leader, 1, &add_operation(&[(&other_key, 1), (&key, 1)]));
         for call in [forward_call, backward_call] {
             let (_, outcome) = cluster.await_response(call);
-            assert!(
-                matches!(outcome, Outcome::Committed { .. }),
-                "{policy:?}: {outcome:?}"
-            );
+            assert!(matches!(outcome, Outcome::Committed { .. }), "{policy:?}: {outcome:?}");
         }
     }
 }

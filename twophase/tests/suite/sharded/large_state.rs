@@ -54,10 +54,7 @@ impl Load {
 
     /// Checkpoints are too large for one command, but values are not.
     fn with_background_checkpoints() -> Self {
-        let options = ShardOptions {
-            snapshot_part: VALUE_BYTES / 4,
-            ..ShardOptions::default()
-        };
+        let options = ShardOptions { snapshot_part: VALUE_BYTES / 4, ..ShardOptions::default() };
         Self::with_options(1, options)
     }
 
@@ -75,11 +72,8 @@ impl Load {
     }
 
     fn call(&mut self, operation: &Operation) -> Outcome {
-        let is_up = |node_index: &usize| {
-            self.cluster
-                .world
-                .is_running(NodeId(*node_index as u16 + 1))
-        };
+        let is_up =
+            |node_index: &usize| self.cluster.world.is_running(NodeId(*node_index as u16 + 1));
         let node_index = (0..3).find(is_up).expect("a machine is up");
         self.sequence += 1;
         self.sent_bytes += encode(operation).len();
@@ -118,16 +112,13 @@ impl Load {
         }
         let first_lsn = records().next().map_or(Lsn::ZERO, |(lsn, ..)| lsn);
         disk.retained_records.retain(|(lsn, _)| *lsn >= first_lsn);
-        disk.pending_reclaim
-            .take_if(|reclaim_before_lsn| *reclaim_before_lsn <= first_lsn);
+        disk.pending_reclaim.take_if(|reclaim_before_lsn| *reclaim_before_lsn <= first_lsn);
         if disk.pending_reclaim.is_none() && disk.retained_bytes() > LOG_BYTES {
             disk.pending_reclaim = last_counted_lsn;
         }
         if let Some(reclaim_before_lsn) = disk.pending_reclaim {
             let input = Input::Reclaim(reclaim_before_lsn);
-            world
-                .input(node_index, input)
-                .expect("every property holds");
+            world.input(node_index, input).expect("every property holds");
         }
     }
 
@@ -139,11 +130,7 @@ impl Load {
 
     /// The worst machine's log length, as a multiple of the state's size.
     fn log_to_state_ratio(&self) -> f64 {
-        self.disks
-            .iter()
-            .map(DiskAccounting::retained_bytes)
-            .max()
-            .unwrap_or(0) as f64
+        self.disks.iter().map(DiskAccounting::retained_bytes).max().unwrap_or(0) as f64
             / STATE_BYTES as f64
     }
 
@@ -170,20 +157,14 @@ fn the_state_is_written_once_per_checkpoint() {
 fn assert_written_once(mut load: Load, log_ratio_max: f64) {
     load.write_all_keys(&[1, 2, 3], |_| {});
     let initial_amplification = load.amplification();
-    assert!(
-        initial_amplification < 1.1,
-        "{initial_amplification} while every write adds a key"
-    );
+    assert!(initial_amplification < 1.1, "{initial_amplification} while every write adds a key");
     for _ in 0..7 {
         load.write_all_keys(&[1, 2, 3], |load| {
             let (amplification, log_ratio) = (load.amplification(), load.log_to_state_ratio());
             assert!(amplification < 1.8, "{amplification} bytes per byte");
             // Two checkpoints and the commits between them take 3.5, and Raft releases records in
             // steps of 64 entries.
-            assert!(
-                log_ratio < log_ratio_max,
-                "the log is {log_ratio} times the state"
-            );
+            assert!(log_ratio < log_ratio_max, "the log is {log_ratio} times the state");
         });
     }
 }
@@ -222,27 +203,17 @@ fn a_machine_that_missed_checkpoints_catches_up_and_hosts_all_shards() {
     assert!(load.cluster.world.sent_of("Snapshot") >= 3);
     // Machine 2 misses the next writes, so only machine 3 can succeed machine 1.
     load.cluster.world.crash(1, None);
-    let steps = super::cluster::one_key_per_shard()
-        .map(|key| Step::Delete { key })
-        .into();
+    let steps = super::cluster::one_key_per_shard().map(|key| Step::Delete { key }).into();
     load.call(&Operation::Transact { steps });
     load.cluster.world.crash(0, None);
     load.cluster.world.start(1).expect("its disk is intact");
     load.assert_values();
-    assert!(
-        load.cluster
-            .hosts()
-            .values()
-            .all(|(node_index, _)| *node_index == 2)
-    );
+    assert!(load.cluster.hosts().values().all(|(node_index, _)| *node_index == 2));
 
     // Every machine recovers from its own truncated log.
     (1..3).for_each(|node_index| assert!(load.cluster.world.crash(node_index, None)));
     for node_index in 0..3 {
-        load.cluster
-            .world
-            .start(node_index)
-            .expect("its disk is intact");
+        load.cluster.world.start(node_index).expect("its disk is intact");
     }
     load.assert_values();
 }
@@ -278,9 +249,7 @@ fn commits_do_not_wait_for_a_checkpoint() {
     const KEY_COUNT: usize = 32;
     let mut load = Load::new(1);
     let keys = (0_u32..).map(|number| Bytes::copy_from_slice(&number.to_le_bytes()));
-    let keys = keys
-        .filter(|key| shard_of(key, 3) == NodeId(1))
-        .take(KEY_COUNT);
+    let keys = keys.filter(|key| shard_of(key, 3) == NodeId(1)).take(KEY_COUNT);
     let mut latencies = Vec::new();
     for key in keys.cycle().take(4 * KEY_COUNT) {
         let value = Bytes::from(vec![load.sequence as u8; 1 << 20]);
@@ -290,19 +259,13 @@ fn commits_do_not_wait_for_a_checkpoint() {
         latencies.push(load.cluster.world.now().since(started_at));
     }
     latencies.sort();
-    assert!(
-        latencies[4 * KEY_COUNT - 1] <= 2 * latencies[2 * KEY_COUNT],
-        "{latencies:?}"
-    );
+    assert!(latencies[4 * KEY_COUNT - 1] <= 2 * latencies[2 * KEY_COUNT], "{latencies:?}");
 
     let (node_index, _) = load.cluster.hosts()[&NodeId(1)];
     let host = load.cluster.world.protocol(NodeId(node_index as u16 + 1));
     let status = host.expect("it is up").status().remove(0).node;
     let uncovered_commit_count = status.expect("it is the host").uncovered;
-    assert!(
-        uncovered_commit_count < 2 * KEY_COUNT,
-        "no checkpoint was logged"
-    );
+    assert!(uncovered_commit_count < 2 * KEY_COUNT, "no checkpoint was logged");
     load.cluster.world.crash(node_index, None);
     load.assert_values();
 }
@@ -319,10 +282,7 @@ fn a_host_may_fail_during_a_background_checkpoint() {
         let value = Bytes::from(vec![write_number as u8; VALUE_BYTES]);
         load.values.insert(key.clone(), value.clone());
         expected_journal.push(write_number as u8);
-        let append = Step::Append {
-            key: journal_key.clone(),
-            value: value.slice(..1),
-        };
+        let append = Step::Append { key: journal_key.clone(), value: value.slice(..1) };
         let steps = vec![Step::Put { key, value }, append];
         let outcome = load.call(&Operation::Transact { steps });
         assert!(matches!(outcome, Outcome::Committed { .. }), "{outcome:?}");
@@ -331,10 +291,7 @@ fn a_host_may_fail_during_a_background_checkpoint() {
             let (node_index, _) = load.cluster.hosts()[&NodeId(1)];
             load.cluster.world.crash(node_index, None);
             load.cluster.run_for(Duration::from_secs(2));
-            load.cluster
-                .world
-                .start(node_index)
-                .expect("its disk is intact");
+            load.cluster.world.start(node_index).expect("its disk is intact");
             load.cluster.run_for(Duration::from_secs(1));
         }
     }

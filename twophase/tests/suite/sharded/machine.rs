@@ -103,8 +103,7 @@ impl Machine {
                 Some(delay_range) => {
                     let stagger = (*delay_range.end() - *delay_range.start()) / 4
                         * u32::from(self.node.0 - 1);
-                    self.timers
-                        .insert(timer, self.now + *delay_range.start() + stagger)
+                    self.timers.insert(timer, self.now + *delay_range.start() + stagger)
                 }
                 None => self.timers.remove(&timer),
             };
@@ -117,8 +116,7 @@ impl Machine {
         let is_behind = last_lsn > self.gate.durable();
         if is_behind {
             self.unsynced_bytes = 0;
-            self.gate
-                .open(last_lsn, &mut self.effects, &mut self.output);
+            self.gate.open(last_lsn, &mut self.effects, &mut self.output);
             self.input(Input::Durable(last_lsn));
         }
         is_behind
@@ -132,9 +130,8 @@ impl Machine {
     /// Lets the next timer expire.
     pub(super) fn fire_next_timer(&mut self) {
         let next_timer = self.timers.iter().min_by_key(|(_, deadline)| **deadline);
-        let (timer, deadline) = next_timer
-            .map(|(timer, deadline)| (*timer, *deadline))
-            .expect("a timer");
+        let (timer, deadline) =
+            next_timer.map(|(timer, deadline)| (*timer, *deadline)).expect("a timer");
         self.timers.remove(&timer);
         self.now = self.now.max(deadline);
         self.input(Input::Timer(timer));
@@ -170,10 +167,9 @@ impl Machine {
 
     pub(super) fn run_until_restored(&mut self) -> Bytes {
         self.step_until("restored", |event| match event {
-            Event::Node {
-                event: atomic_commit::Event::Restore { state },
-                ..
-            } => Some(state.clone()),
+            Event::Node { event: atomic_commit::Event::Restore { state }, .. } => {
+                Some(state.clone())
+            }
             _ => None,
         })
     }

@@ -45,9 +45,7 @@ fn seeds() -> Range<u64> {
     let Ok(seed_range_text) = std::env::var("SHARDED_SEEDS") else {
         return SEEDS;
     };
-    let (first, end) = seed_range_text
-        .split_once("..")
-        .unwrap_or(("0", &seed_range_text));
+    let (first, end) = seed_range_text.split_once("..").unwrap_or(("0", &seed_range_text));
     let parse_seed = |text: &str| text.parse().expect("a number");
     parse_seed(first)..parse_seed(end)
 }
@@ -60,11 +58,7 @@ fn every_seed_is_strictly_serializable() {
     for seed in seeds().chain(REGRESSION_SEEDS) {
         let outcome = run_seed(seed, &|_| {});
         let violation = &outcome.violation;
-        assert!(
-            violation.is_none(),
-            "seed {seed}: {violation:?}\n{}",
-            outcome.drawn
-        );
+        assert!(violation.is_none(), "seed {seed}: {violation:?}\n{}", outcome.drawn);
         totals.add(&outcome);
     }
     println!(
@@ -73,14 +67,8 @@ fn every_seed_is_strictly_serializable() {
     );
     // A few named seeds need not have every fault.
     let expected_faults = [FaultKind::Kill, FaultKind::Isolate, FaultKind::Powerloss];
-    for kind in expected_faults
-        .into_iter()
-        .filter(|_| seeds().count() >= 100)
-    {
-        assert!(
-            totals.faults.contains_key(&kind),
-            "{kind} was never injected"
-        );
+    for kind in expected_faults.into_iter().filter(|_| seeds().count() >= 100) {
+        assert!(totals.faults.contains_key(&kind), "{kind} was never injected");
     }
 }
 
@@ -94,19 +82,13 @@ fn shards_read_evicted_entries_back_under_faults() {
         totals.add(&outcome);
     }
     let evicted_read_count = totals.checks.get("evicted entries are on disk");
-    assert!(
-        evicted_read_count > Some(&100),
-        "{evicted_read_count:?} reads"
-    );
+    assert!(evicted_read_count > Some(&100), "{evicted_read_count:?} reads");
 }
 
 /// One machine after another loses its disk, and rejoins with an empty one.
 #[test]
 fn machines_may_be_readmitted_under_faults() {
-    let settings = Settings {
-        operations: 600,
-        ..Settings::default()
-    };
+    let settings = Settings { operations: 600, ..Settings::default() };
     let options = |seed: u64| {
         let options = sim::RunOptions::<Shards>::new(&settings)
             .with_workload(Box::new(ListAppend::default()))
@@ -117,9 +99,7 @@ fn machines_may_be_readmitted_under_faults() {
         }
     };
     // Each takes as long as several others.
-    let seeds = Some(seeds())
-        .filter(|requested| *requested != SEEDS)
-        .unwrap_or(0..20);
+    let seeds = Some(seeds()).filter(|requested| *requested != SEEDS).unwrap_or(0..20);
     sim::simulate_seeds(seeds, options);
     // Regression test: a machine restored a snapshot that listed an earlier disk of its leader, and
     // rejected that leader from then on.
@@ -137,14 +117,9 @@ fn transfer_with_crash_after(
 ) -> Option<(Duration, Duration)> {
     let mut cluster = Cluster::new(1, options, Duration::from_secs(2));
     let keys = one_key_per_shard();
-    let read_operation = Operation::Read {
-        keys: keys.to_vec(),
-    };
-    let payment_call = cluster.call(
-        0,
-        1,
-        &add_operation(&[(&keys[0], 10), (&keys[1], 10), (&keys[2], 10)]),
-    );
+    let read_operation = Operation::Read { keys: keys.to_vec() };
+    let payment_call =
+        cluster.call(0, 1, &add_operation(&[(&keys[0], 10), (&keys[1], 10), (&keys[2], 10)]));
     cluster.await_response(payment_call);
     cluster.run_for(Duration::from_millis(200));
     let transfer = add_operation(&[(&keys[0], -3), (&keys[1], 2), (&keys[2], 1)]);
@@ -196,11 +171,7 @@ fn transfer_with_crash_after(
         assert!(is_atomic, "half a transfer was read: {balances:?}");
     }
     let read_call = cluster.call(survivor, 4, &read_operation);
-    assert_eq!(
-        cluster.read_values(read_call),
-        [7, 12, 11],
-        "moved once, and whole"
-    );
+    assert_eq!(cluster.read_values(read_call), [7, 12, 11], "moved once, and whole");
     let elected_at = elected_at.unwrap_or(crashed_at);
     Some((elected_at.since(crashed_at), resolved_at.since(elected_at)))
 }
@@ -220,10 +191,8 @@ fn any_machine_may_die_at_any_step() {
                     break;
                 };
                 crash_count += 1;
-                longest_times = (
-                    longest_times.0.max(election_time),
-                    longest_times.1.max(in_doubt_time),
-                );
+                longest_times =
+                    (longest_times.0.max(election_time), longest_times.1.max(in_doubt_time));
             }
         }
     }
@@ -232,11 +201,7 @@ fn any_machine_may_die_at_any_step() {
         longest_times.0, longest_times.1
     );
     assert!(crash_count > 300, "only {crash_count} deaths");
-    assert!(
-        longest_times.1 <= MESSAGE_DELAY * 12,
-        "in doubt for {:?}",
-        longest_times.1
-    );
+    assert!(longest_times.1 <= MESSAGE_DELAY * 12, "in doubt for {:?}", longest_times.1);
 }
 
 /// Few copies of a long write are sent, because they would fill a slow link.
@@ -247,10 +212,7 @@ fn a_crash_delays_a_large_write_no_more_than_a_small_write() {
         let mut cluster = Cluster::new(1, ShardOptions::default(), Duration::from_secs(2));
         let (host_index, _) = cluster.hosts()[&NodeId(1)];
         cluster.world.crash(host_index, None);
-        let steps = vec![Step::Put {
-            key: key.clone(),
-            value: vec![7; value_bytes].into(),
-        }];
+        let steps = vec![Step::Put { key: key.clone(), value: vec![7; value_bytes].into() }];
         let started_at = cluster.world.now();
         let call = cluster.call((host_index + 1) % 3, 1, &Operation::Transact { steps });
         let (responded_at, outcome) = cluster.await_response(call);
@@ -299,10 +261,7 @@ mod planted {
         assert_bug_found("no proof", &|options| {
             options.fault = Some(PlantedBug::UnprovenLeader);
             // The bug shows only while a deposed host keeps running, which this makes common.
-            options.group = raft::Options {
-                check_quorum: false,
-                ..Default::default()
-            };
+            options.group = raft::Options { check_quorum: false, ..Default::default() };
         });
     }
 
@@ -321,11 +280,7 @@ mod planted {
 fn many_live_records_do_not_keep_a_shard_busy_with_reclaiming() {
     let adjust_options = |options: &mut ShardOptions| options.shards = 4;
     let workload = Box::new(ListAppend::default());
-    let outcome = run_with::<Shards>(
-        3_002_055,
-        &Settings::default(),
-        &adjust_options,
-        Some(workload),
-    );
+    let outcome =
+        run_with::<Shards>(3_002_055, &Settings::default(), &adjust_options, Some(workload));
     assert_eq!(outcome.violation, None);
 }

@@ -12,21 +12,13 @@ fn options() -> RunOptions<'static, Shards> {
 }
 
 fn is_bug_found(options_with_bug: fn() -> RunOptions<'static, Shards>) -> bool {
-    (0..1_000).any(|seed| {
-        simulate(seed, options_with_bug())
-            .outcome
-            .violation
-            .is_some()
-    })
+    (0..1_000).any(|seed| simulate(seed, options_with_bug()).outcome.violation.is_some())
 }
 
 #[test]
 fn any_history_of_members_and_disks_is_strictly_serializable() {
     let operator_counts = simulate_seeds(0..40, |_| options()).operated;
-    assert!(
-        operator_counts.readmitted > 5 && operator_counts.removed > 0,
-        "{operator_counts:?}"
-    );
+    assert!(operator_counts.readmitted > 5 && operator_counts.removed > 0, "{operator_counts:?}");
 }
 
 /// Regression: a shard promoted the machine before the others had caught up, and peers then rejected it.
@@ -38,15 +30,11 @@ fn a_machine_that_is_readmitted_without_a_disk_id_catches_up() {
 /// A machine that was down cannot tell that a peer was readmitted since, and rejects its disk.
 #[test]
 fn a_claim_without_the_indexes_of_the_shards_is_found() {
-    assert!(is_bug_found(
-        || options().with_driver_bug(DriverBug::ClaimWithoutIndexes)
-    ));
+    assert!(is_bug_found(|| options().with_driver_bug(DriverBug::ClaimWithoutIndexes)));
 }
 
 #[cfg(feature = "faults")]
 #[test]
 fn a_snapshot_with_the_appended_membership_is_found() {
-    assert!(is_bug_found(
-        || options().with_preparation(Shards::send_appended_membership)
-    ));
+    assert!(is_bug_found(|| options().with_preparation(Shards::send_appended_membership)));
 }

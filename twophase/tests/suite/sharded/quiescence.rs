@@ -24,20 +24,15 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 /// The activity of three machines with three shards in ten minutes without requests.
 fn measure_idle(configure_machine: Option<fn(&mut Shards)>) -> Idle {
-    let laboratory = Laboratory::<ShardOptions> {
-        settle: MINUTE,
-        ..Laboratory::default()
-    };
+    let laboratory = Laboratory::<ShardOptions> { settle: MINUTE, ..Laboratory::default() };
     let idle = laboratory.idle::<Shards>(configure_machine, 10 * MINUTE);
     idle.expect("no violation")
 }
 
 #[test]
 fn idle_shards_cost_next_to_nothing() {
-    let (awake_activity, quiescent_activity) = (
-        measure_idle(None),
-        measure_idle(Some(|machine| machine.may_rest(10))),
-    );
+    let (awake_activity, quiescent_activity) =
+        (measure_idle(None), measure_idle(Some(|machine| machine.may_rest(10))));
     println!("in ten minutes awake {awake_activity:?}, resting {quiescent_activity:?}");
     assert!(
         awake_activity.messages > 120_000 && awake_activity.records > 1_200,
@@ -47,10 +42,8 @@ fn idle_shards_cost_next_to_nothing() {
         quiescent_activity.messages <= 300 && quiescent_activity.timers <= 300,
         "{quiescent_activity:?}"
     );
-    let records_and_leader_changes = (
-        quiescent_activity.records,
-        quiescent_activity.leader_changes,
-    );
+    let records_and_leader_changes =
+        (quiescent_activity.records, quiescent_activity.leader_changes);
     assert_eq!(records_and_leader_changes, (0, 0), "{quiescent_activity:?}");
 }
 
@@ -65,11 +58,7 @@ fn quiescent_shards_are_strictly_serializable() {
         let options = RunOptions::default().with_quiescence(configure_machine);
         let outcome = simulate(seed, options.with_workload(workload)).outcome;
         let violation = &outcome.violation;
-        assert!(
-            violation.is_none(),
-            "seed {seed}: {violation:?}\n{}",
-            outcome.drawn
-        );
+        assert!(violation.is_none(), "seed {seed}: {violation:?}\n{}", outcome.drawn);
     }
 }
 
@@ -106,10 +95,7 @@ fn a_machine_that_is_asked_hands_its_shards_over() {
     let hosts = cluster.hosts();
     let node_index = hosts[&NodeId(1)].0;
     let hand_over = Input::Request(Request::HandOver);
-    cluster
-        .world
-        .input(node_index, hand_over)
-        .expect("every property holds");
+    cluster.world.input(node_index, hand_over).expect("every property holds");
     // An election timeout is many times longer.
     cluster.run_for(MESSAGE_DELAY * 30);
     let hosts = cluster.hosts();
@@ -130,16 +116,12 @@ fn no_shard_is_handed_to_a_machine_that_is_down() {
             cluster.run_for(Duration::from_secs(5));
             let hand_over = Input::Request(Request::HandOver);
             let world = &mut cluster.world;
-            world
-                .input(node_index, hand_over)
-                .expect("every property holds");
+            world.input(node_index, hand_over).expect("every property holds");
             cluster.run_for(MESSAGE_DELAY * 30);
             let hosts = cluster.hosts();
             assert!(
                 hosts.len() == 3
-                    && hosts
-                        .values()
-                        .all(|(host, _)| *host == 3 - down_index - node_index),
+                    && hosts.values().all(|(host, _)| *host == 3 - down_index - node_index),
                 "{down_index} is down and {node_index} has asked: {hosts:?}"
             );
         }
@@ -153,9 +135,7 @@ fn machines_that_stop_in_turn_leave_no_machine_with_all_shards() {
     for node_index in 0..3 {
         let hand_over = Input::Request(Request::HandOver);
         let world = &mut cluster.world;
-        world
-            .input(node_index, hand_over)
-            .expect("every property holds");
+        world.input(node_index, hand_over).expect("every property holds");
         cluster.run_for(MESSAGE_DELAY * 30);
     }
     let hosts = cluster.hosts();
@@ -178,20 +158,9 @@ fn a_stop_waits_until_the_shards_are_handed_over() {
     };
     let rejection = |id, refusal| vec![(CallId(id), Answer::Refused(refusal))];
     let transfer_without_shards = request_transfer(&mut service, 1, None);
-    assert_eq!(
-        transfer_without_shards,
-        (false, rejection(1, Refusal::NotLeader(None)))
-    );
-    let hosting_event = Event::Hosting {
-        shard: NodeId(2),
-        run: Some(Boot(1)),
-    };
-    Service::<Shards>::event(
-        &mut service,
-        Time::ZERO,
-        hosting_event,
-        &mut Outbox::default(),
-    );
+    assert_eq!(transfer_without_shards, (false, rejection(1, Refusal::NotLeader(None))));
+    let hosting_event = Event::Hosting { shard: NodeId(2), run: Some(Boot(1)) };
+    Service::<Shards>::event(&mut service, Time::ZERO, hosting_event, &mut Outbox::default());
     let leader = Some(NodeId(3));
     let mut body = Vec::new();
     NodeId(3).put(&mut body);
@@ -200,8 +169,5 @@ fn a_stop_waits_until_the_shards_are_handed_over() {
     assert_eq!(successful_transfer, (true, success_response));
     let failed_transfer =
         request_transfer(&mut service, 3, Some(Event::HandedOver { leader: None }));
-    assert_eq!(
-        failed_transfer,
-        (true, rejection(3, Refusal::TransferFailed))
-    );
+    assert_eq!(failed_transfer, (true, rejection(3, Refusal::TransferFailed)));
 }

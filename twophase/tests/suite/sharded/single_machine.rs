@@ -11,10 +11,7 @@ use consensus_core::{
 };
 
 pub(super) fn one_shard() -> ShardOptions {
-    ShardOptions {
-        shards: 1,
-        ..ShardOptions::default()
-    }
+    ShardOptions { shards: 1, ..ShardOptions::default() }
 }
 
 /// A shard's state is written in pieces, to the group's log and as a snapshot: a leader whose
@@ -31,9 +28,7 @@ fn a_large_state_is_written_in_bounded_batches() {
     let boot = machine.run_until_hosting();
     let numbers = (0..STATE_BYTES / 8).flat_map(u64::to_le_bytes);
     let state: Bytes = numbers.collect::<Vec<u8>>().into();
-    let checkpoint = atomic_commit::Request::Checkpoint {
-        state: state.clone(),
-    };
+    let checkpoint = atomic_commit::Request::Checkpoint { state: state.clone() };
     machine.input(Input::Request(Request::Node {
         shard: NodeId(1),
         run: boot,
@@ -62,10 +57,7 @@ fn a_large_state_is_written_in_bounded_batches() {
     );
     let is_snapshot = |(_, record): &&(Lsn, Record)| record.kind() == "Snapshot";
     let snapshot_part_count = machine.disk.iter().filter(is_snapshot).count();
-    assert!(
-        snapshot_part_count > 30,
-        "{snapshot_part_count} pieces of snapshots"
-    );
+    assert!(snapshot_part_count > 30, "{snapshot_part_count} pieces of snapshots");
 
     let restored_state = Machine::start(&options, 2, machine.durable_records())
         .map(|mut restarted_machine| restarted_machine.run_until_restored());
@@ -73,9 +65,7 @@ fn a_large_state_is_written_in_bounded_batches() {
     // In the middle of a snapshot, or between its last piece and the group's record.
     for disk in crash_disks.into_iter().step_by(11) {
         let restarted_machine = Machine::start(&options, 2, disk);
-        restarted_machine
-            .expect("each prefix is a legal state")
-            .run_until_hosting();
+        restarted_machine.expect("each prefix is a legal state").run_until_hosting();
     }
 }
 
@@ -98,10 +88,7 @@ fn a_store_without_room_for_a_value_is_rejected() {
 /// With another number of shards, half of the keys would belong to shards that do not have them.
 #[test]
 fn a_machine_does_not_start_with_another_number_of_shards() {
-    let options = |shard_count| ShardOptions {
-        shards: shard_count,
-        ..ShardOptions::default()
-    };
+    let options = |shard_count| ShardOptions { shards: shard_count, ..ShardOptions::default() };
     let mut machine = Machine::start(&options(3), 1, Vec::new()).expect("an empty disk");
     machine.run_until_hosting();
     for shard_count in [1, 2, 4, 8] {

@@ -52,10 +52,7 @@ impl Network {
         self.sent_count += 1;
         let mut departs_at = self.now;
         if let sharded::Message::Replica {
-            message:
-                replicated::Message::Snapshot {
-                    at: offset, part, ..
-                },
+            message: replicated::Message::Snapshot { at: offset, part, .. },
             ..
         } = &message
         {
@@ -71,14 +68,9 @@ impl Network {
                 }
             }
         }
-        let arrives_at = if from == to {
-            departs_at
-        } else {
-            departs_at + LINK_DELAY
-        };
+        let arrives_at = if from == to { departs_at } else { departs_at + LINK_DELAY };
         let envelope = (from, to, message);
-        self.in_flight
-            .insert((arrives_at, self.sent_count), envelope);
+        self.in_flight.insert((arrives_at, self.sent_count), envelope);
     }
 
     /// Lets the next message arrive, or the next timer expire.
@@ -91,10 +83,7 @@ impl Network {
                 self.send(from, to, message);
             }
         }
-        let timers = self
-            .machines
-            .iter()
-            .map(|(node, machine)| (machine.next_deadline(), *node));
+        let timers = self.machines.iter().map(|(node, machine)| (machine.next_deadline(), *node));
         let (next_deadline, node) = timers.min().expect("a machine runs");
         let arrives_at = self.in_flight.first_key_value().map(|((time, _), _)| *time);
         if arrives_at.is_some_and(|time| time <= next_deadline)
@@ -123,14 +112,10 @@ impl Network {
     /// Has the shard write a state of `state_bytes` bytes, wherever it is hosted.
     fn write_checkpoint(&mut self, state_bytes: usize) {
         let boot_and_host = self.machines.values_mut().find_map(|machine| {
-            let boots = machine
-                .output
-                .events
-                .iter()
-                .filter_map(|event| match event {
-                    Event::Hosting { run, .. } => Some(*run),
-                    _ => None,
-                });
+            let boots = machine.output.events.iter().filter_map(|event| match event {
+                Event::Hosting { run, .. } => Some(*run),
+                _ => None,
+            });
             Some((boots.last()??, machine))
         });
         let (boot, machine) = boot_and_host.expect("one hosts");
@@ -147,10 +132,7 @@ impl Network {
 /// Sends a snapshot of 2 MB to a machine without data. Returns the parts that were sent.
 fn catch_up(drops_second_part: bool) -> Vec<(u64, usize)> {
     const STATE_BYTES: usize = 2_000_000;
-    let mut network = Network {
-        drops_second_part,
-        ..Network::default()
-    };
+    let mut network = Network { drops_second_part, ..Network::default() };
     network.start(1);
     network.start(2);
     network.run_for(Duration::from_secs(2));
@@ -161,32 +143,21 @@ fn catch_up(drops_second_part: bool) -> Vec<(u64, usize)> {
         |network: &Network| network.machines[&NodeId(3)].protocol.status()[0].records > 0;
     let deadline = network.now + TIME_PER_BYTE * STATE_BYTES as u32 * 3 / 2;
     while !has_caught_up(&network) {
-        assert!(
-            network.now < deadline,
-            "too late: {:?}",
-            network.snapshot_parts
-        );
+        assert!(network.now < deadline, "too late: {:?}", network.snapshot_parts);
         network.step();
     }
     let sent_bytes: usize = network.snapshot_parts.iter().map(|(_, bytes)| bytes).sum();
-    assert!(
-        sent_bytes < STATE_BYTES * 5 / 4,
-        "{sent_bytes} bytes for {STATE_BYTES}"
-    );
+    assert!(sent_bytes < STATE_BYTES * 5 / 4, "{sent_bytes} bytes for {STATE_BYTES}");
     network.snapshot_parts
 }
 
 #[test]
 fn a_snapshot_arrives_over_a_slow_link() {
     let snapshot_parts = catch_up(false);
-    let end_offsets = snapshot_parts
-        .iter()
-        .map(|(offset, bytes)| offset + *bytes as u64);
+    let end_offsets = snapshot_parts.iter().map(|(offset, bytes)| offset + *bytes as u64);
     let start_offsets = snapshot_parts.iter().skip(1).map(|(offset, _)| *offset);
     assert!(
-        end_offsets
-            .zip(start_offsets)
-            .all(|(end, next_start)| end == next_start),
+        end_offsets.zip(start_offsets).all(|(end, next_start)| end == next_start),
         "{snapshot_parts:?}"
     );
 }
@@ -195,10 +166,7 @@ fn a_snapshot_arrives_over_a_slow_link() {
 fn a_part_of_a_snapshot_that_is_lost_is_sent_again() {
     let snapshot_parts = catch_up(true);
     let copies_of_part = |position: usize| {
-        snapshot_parts
-            .iter()
-            .filter(|(offset, _)| *offset == snapshot_parts[position].0)
-            .count()
+        snapshot_parts.iter().filter(|(offset, _)| *offset == snapshot_parts[position].0).count()
     };
     assert_eq!(
         (copies_of_part(0), copies_of_part(1), copies_of_part(3)),

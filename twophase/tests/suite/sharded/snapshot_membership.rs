@@ -30,9 +30,8 @@ fn run_for(
             }
         }
         for node in ticking_nodes {
-            while let Some((_, timer)) = cluster[*node]
-                .next_timer()
-                .filter(|(deadline, _)| *deadline <= due_at)
+            while let Some((_, timer)) =
+                cluster[*node].next_timer().filter(|(deadline, _)| *deadline <= due_at)
             {
                 cluster.expire(*node, timer);
             }
@@ -41,14 +40,10 @@ fn run_for(
 }
 
 fn remove_member(cluster: &mut Cluster<Shards>, leader: u16, node: u16) {
-    let membership_index = cluster[leader]
-        .events
-        .iter()
-        .rev()
-        .find_map(|event| match event {
-            Event::Members { group, .. } => Some(group.index),
-            _ => None,
-        });
+    let membership_index = cluster[leader].events.iter().rev().find_map(|event| match event {
+        Event::Members { group, .. } => Some(group.index),
+        _ => None,
+    });
     let request = Request::ChangeMembers {
         shard: SHARD,
         since: membership_index.unwrap_or_default(),
@@ -66,10 +61,7 @@ fn reclaim(cluster: &mut Cluster<Shards>, node: u16) {
 /// Runs a schedule in which only messages are lost. Returns the properties that were violated.
 fn run_schedule(configure_machine: fn(&mut Shards)) -> BTreeSet<&'static str> {
     let members = Members::new((1..=4).map(NodeId)).expect("four nodes are a cluster");
-    let options = ShardOptions {
-        shards: 1,
-        ..ShardOptions::default()
-    };
+    let options = ShardOptions { shards: 1, ..ShardOptions::default() };
     let config = |node| Shards::config(&options, &members, NodeId(node)).expect("the options fit");
     let mut cluster = Cluster::<Shards>::default();
     cluster.invariants = Some(Invariants::new(&config(1)));
@@ -86,9 +78,7 @@ fn run_schedule(configure_machine: fn(&mut Shards)) -> BTreeSet<&'static str> {
     // Machine 1 appends the removal of 4 and sends a snapshot to 3. The entry reaches no machine.
     remove_member(&mut cluster, 1, 4);
     reclaim(&mut cluster, 1);
-    run_for(&mut cluster, 250, &[1], |_, _, message| {
-        !is_kind(message, " Membership \"")
-    });
+    run_for(&mut cluster, 250, &[1], |_, _, message| !is_kind(message, " Membership \""));
     let base = cluster[3].protocol.status()[0].group.base;
     assert!(base.0 > 0, "machine 3 has not received the snapshot");
     // Machine 2 is elected while 1 is cut off, so 4 is never removed.
@@ -98,9 +88,7 @@ fn run_schedule(configure_machine: fn(&mut Shards)) -> BTreeSet<&'static str> {
     run_for(&mut cluster, 2000, &[1, 2, 3, 4], |_, _, _| true);
     // The network splits into {1, 3} and {2, 4}. With a wrong membership at 3, both sides commit.
     remove_member(&mut cluster, 2, 1);
-    run_for(&mut cluster, 2000, &[2, 3, 4], |from, to, _| {
-        from % 2 == to % 2
-    });
+    run_for(&mut cluster, 2000, &[2, 3, 4], |from, to, _| from % 2 == to % 2);
     run_for(&mut cluster, 2000, &[1, 2, 3, 4], |from, to, message| {
         from % 2 == to % 2 && (from != 1 || !is_kind(message, "RequestVote"))
     });

@@ -34,11 +34,7 @@ fn rejection_counters(fault: &Fault) -> &'static [Counter] {
         Fault::Badcert(_, BadCertificate::WrongId) => &[Counter::IdentityMismatch],
         Fault::Badcert(_, BadCertificate::WrongCluster) => &[Counter::WrongCluster],
         Fault::Badcert(..) => &[Counter::HandshakeFailed],
-        Fault::Garbage(_) => &[
-            Counter::BadHello,
-            Counter::OversizeFrame,
-            Counter::Undecodable,
-        ],
+        Fault::Garbage(_) => &[Counter::BadHello, Counter::OversizeFrame, Counter::Undecodable],
         _ => &[
             Counter::HandshakeTimeout,
             Counter::FrameTimeout,
@@ -113,16 +109,12 @@ impl Attack {
     pub(super) async fn end(self, nodes: &Nodes) -> anyhow::Result<String> {
         let attempt_count = self.attempt_count.load(Relaxed);
         if !nodes.running_nodes().contains(&self.node) {
-            return Ok(format!(
-                "{attempt_count} tries; the node does not run any more"
-            ));
+            return Ok(format!("{attempt_count} tries; the node does not run any more"));
         }
         let rejected_total = rejection_count(&self.fault, self.node, nodes).await?;
         let rejected_count = rejected_total.saturating_sub(self.rejected_before);
-        let counter_names: Vec<_> = rejection_counters(&self.fault)
-            .iter()
-            .map(|c| c.name())
-            .collect();
+        let counter_names: Vec<_> =
+            rejection_counters(&self.fault).iter().map(|c| c.name()).collect();
         let summary = format!(
             "{attempt_count} tries at node {}, which counts {rejected_count} more as {}",
             self.node,
@@ -142,9 +134,7 @@ async fn rejection_count(fault: &Fault, node: NodeId, nodes: &Nodes) -> anyhow::
     let inspection =
         inspection.ok_or_else(|| anyhow!("node {node} does not respond to an operator"))?;
     let counters = rejection_counters(fault).iter();
-    Ok(counters
-        .map(|counter| inspection.transport(counter.name()))
-        .sum())
+    Ok(counters.map(|counter| inspection.transport(counter.name())).sum())
 }
 
 /// The attackers' certificate: valid, unless the fault is a bad certificate.
@@ -159,9 +149,7 @@ fn attacker_identity(
     Ok(match fault {
         Fault::Badcert(_, BadCertificate::Untrusted) => {
             let own_cluster = authority.issue(peer_role)?.name().cluster;
-            ClusterCa::generate(own_cluster)?
-                .issue(peer_role)?
-                .trusting(trusted_certificates)
+            ClusterCa::generate(own_cluster)?.issue(peer_role)?.trusting(trusted_certificates)
         }
         Fault::Badcert(_, BadCertificate::Expired) => {
             authority.issue_between(peer_role, now - 2 * DAY, now - DAY)?
@@ -185,14 +173,10 @@ impl Attacker {
             _ => Hello::of(self.target.0, 0, 1),
         };
         let hello = match reason {
-            BadCertificate::WrongId => Hello {
-                node: valid_hello.node + 1,
-                ..valid_hello
-            },
-            BadCertificate::WrongCluster => Hello {
-                cluster: valid_hello.cluster ^ 1,
-                ..valid_hello
-            },
+            BadCertificate::WrongId => Hello { node: valid_hello.node + 1, ..valid_hello },
+            BadCertificate::WrongCluster => {
+                Hello { cluster: valid_hello.cluster ^ 1, ..valid_hello }
+            }
             BadCertificate::Untrusted | BadCertificate::Expired => valid_hello,
         };
         loop {

@@ -26,10 +26,7 @@ pub(crate) fn between(a: NodeId, b: NodeId) -> Cut {
     [(a, b), (b, a)]
         .into_iter()
         .flat_map(|(endpoint, peer)| {
-            [
-                (endpoint, peer, Direction::Out),
-                (endpoint, peer, Direction::In),
-            ]
+            [(endpoint, peer, Direction::Out), (endpoint, peer, Direction::In)]
         })
         .collect()
 }
@@ -38,11 +35,7 @@ pub(crate) fn between(a: NodeId, b: NodeId) -> Cut {
 pub(crate) fn around(node: NodeId, node_count: u16, directions: &[Direction]) -> Cut {
     let peers = (1..=node_count).map(NodeId).filter(|peer| *peer != node);
     peers
-        .flat_map(|peer| {
-            directions
-                .iter()
-                .map(move |direction| (node, peer, *direction))
-        })
+        .flat_map(|peer| directions.iter().map(move |direction| (node, peer, *direction)))
         .collect()
 }
 
@@ -114,10 +107,7 @@ mod tests {
     use super::*;
 
     fn format_commands(commands: &[(NodeId, String)]) -> Vec<String> {
-        commands
-            .iter()
-            .map(|(node, command)| format!("{node}: {command}"))
-            .collect()
+        commands.iter().map(|(node, command)| format!("{node}: {command}")).collect()
     }
 
     #[test]
@@ -148,10 +138,7 @@ mod tests {
     fn restarted_node_receives_its_cuts() {
         let mut cuts = Cuts::default();
         cuts.begin(0, between(NodeId(1), NodeId(2)));
-        assert_eq!(
-            format_commands(&cuts.commands_for(NodeId(2))),
-            ["2: cut 1 out", "2: cut 1 in"]
-        );
+        assert_eq!(format_commands(&cuts.commands_for(NodeId(2))), ["2: cut 1 out", "2: cut 1 in"]);
     }
 
     #[test]
@@ -160,15 +147,7 @@ mod tests {
         assert!(!chain.contains(&(NodeId(2), NodeId(3), Direction::Out)));
         assert!(chain.contains(&(NodeId(1), NodeId(3), Direction::Out)));
         let star = all_but(4, |a, b| a == 2 || b == 2);
-        assert_eq!(
-            star.len(),
-            3 * 4,
-            "three pairs, told at both ends, both ways"
-        );
-        assert!(
-            !star
-                .iter()
-                .any(|(endpoint, peer, _)| endpoint.0 == 2 || peer.0 == 2)
-        );
+        assert_eq!(star.len(), 3 * 4, "three pairs, told at both ends, both ways");
+        assert!(!star.iter().any(|(endpoint, peer, _)| endpoint.0 == 2 || peer.0 == 2));
     }
 }

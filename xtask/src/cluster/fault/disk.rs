@@ -39,10 +39,7 @@ impl ExpectedExits {
 
     pub(super) fn contains(&self, node: NodeId, crash_log: &str) -> bool {
         self.armed_nodes.contains(&node)
-            || self
-                .explained_crash_logs
-                .get(&node)
-                .is_some_and(|log| log == crash_log)
+            || self.explained_crash_logs.get(&node).is_some_and(|log| log == crash_log)
     }
 }
 
@@ -86,16 +83,12 @@ impl FaultInjector {
         }
         // Arm all nodes before waiting: in a power loss they fail together.
         let running_nodes = nodes.running_nodes();
-        let targets = targets
-            .iter()
-            .copied()
-            .filter(|n| running_nodes.contains(n));
+        let targets = targets.iter().copied().filter(|n| running_nodes.contains(n));
         let targets: Vec<_> = targets.collect();
         nodes.save_counters(&targets).await;
         self.record_full_disks(&targets, nodes).await;
         for node in &targets {
-            self.throttled_processes
-                .retain(|(_, slowed_node), _| slowed_node != node);
+            self.throttled_processes.retain(|(_, slowed_node), _| slowed_node != node);
             nodes.send_disk_command(*node, &command).await?;
         }
         let is_power_loss = spec.fault.target().is_none();
@@ -155,10 +148,7 @@ impl FaultInjector {
                 |node: &&NodeId| running_nodes.contains(node) && !paused_nodes.contains(node);
             let nodes_to_query = targets.iter().filter(|node| exiting_nodes.contains(node));
             for node in nodes_to_query.filter(can_respond) {
-                if matches!(
-                    nodes.send_disk_command(*node, "well enospc").await,
-                    Ok(false)
-                ) {
+                if matches!(nodes.send_disk_command(*node, "well enospc").await, Ok(false)) {
                     self.full_disks.insert((fault_index, *node));
                 }
             }
@@ -186,10 +176,7 @@ impl FaultInjector {
         for node in targets {
             nodes.reap();
             match nodes.running_nodes().contains(node) {
-                true => {
-                    self.clear_disk_fault(fault_index, spec, *node, nodes)
-                        .await?
-                }
+                true => self.clear_disk_fault(fault_index, spec, *node, nodes).await?,
                 false
                     if matches!(spec.fault, Fault::Enospc(_))
                         && nodes.crash_log(*node).is_none() =>
@@ -232,10 +219,7 @@ impl FaultInjector {
             let damage_description = tamper(&spec.fault, self, &nodes.data_dir(*node))?;
             self.damaged_nodes.insert(*node);
             let rejection_note = expect_startup_rejection(*node, nodes).await?;
-            self.add_note(
-                fault_index,
-                &format!("{damage_description}; {rejection_note}"),
-            );
+            self.add_note(fault_index, &format!("{damage_description}; {rejection_note}"));
         }
         Ok(())
     }
@@ -264,8 +248,7 @@ impl FaultInjector {
                     |description: &str| format!("--fault '{spec}': node {node} {description}");
                 match spec.fault {
                     Fault::Eio(_) | Fault::Enospc(_) if running_nodes.contains(&node) => {
-                        self.clear_disk_fault(fault_index, &spec, node, nodes)
-                            .await?;
+                        self.clear_disk_fault(fault_index, &spec, node, nodes).await?;
                     }
                     Fault::Eio(_) if crash_log.is_none() => {
                         self.record_missed(fault_index, &format!("node {node} was stopped before"));
@@ -380,10 +363,7 @@ mod tests {
         let timeout_error =
             anyhow::anyhow!("node 2 was not ready within 20 s; it said: error: {damage_message}");
         for (error, reason) in [
-            (
-                exit(2, Some(&format!("warning / error: {damage_message}"))),
-                Some(damage_message),
-            ),
+            (exit(2, Some(&format!("warning / error: {damage_message}"))), Some(damage_message)),
             (exit(101, Some(panic_message)), None),
             (timeout_error, None),
             (exit(2, Some(port_taken_message)), None),

@@ -115,9 +115,7 @@ impl FaultInjector {
         preferred_node: Option<NodeId>,
     ) -> anyhow::Result<Vec<NodeId>> {
         let spec = &self.schedule.faults[fault_index];
-        let targets = self
-            .resolve_targets(&spec.fault, nodes, preferred_node)
-            .await;
+        let targets = self.resolve_targets(&spec.fault, nodes, preferred_node).await;
         targets.with_context(|| format!("--fault '{spec}'"))
     }
 
@@ -135,10 +133,7 @@ impl FaultInjector {
     ) -> anyhow::Result<()> {
         let spec = self.schedule.faults[event.fault_index].clone();
         let result = match event.edge {
-            Edge::Inject => {
-                self.inject(event.fault_index, &spec, now, targets, nodes)
-                    .await
-            }
+            Edge::Inject => self.inject(event.fault_index, &spec, now, targets, nodes).await,
             Edge::Heal => self.heal(event.fault_index, &spec, nodes).await,
         };
         result.with_context(|| format!("--fault '{spec}'"))
@@ -186,9 +181,8 @@ impl FaultInjector {
                 [Kind::Write, Kind::Read].map(|kind| {
                     let traffic = Traffic::new(site, kind);
                     let mut outage = Outage::default();
-                    outage.ms = outages
-                        .of_traffic(*fault_index, traffic)
-                        .map(|gap| to_ms(gap.lasted));
+                    outage.ms =
+                        outages.of_traffic(*fault_index, traffic).map(|gap| to_ms(gap.lasted));
                     outages.is_measured(*fault_index, traffic).then_some(outage)
                 })
             };
@@ -216,10 +210,7 @@ impl FaultInjector {
 
     /// Adds a text to the report of a fault.
     pub(super) fn add_note(&mut self, fault_index: usize, description: &str) {
-        crate::output::eshowln!(
-            "--fault '{}': {description}",
-            self.schedule.faults[fault_index]
-        );
+        crate::output::eshowln!("--fault '{}': {description}", self.schedule.faults[fault_index]);
         let Some(report) = self.reports.get_mut(&fault_index) else {
             return;
         };
@@ -237,14 +228,10 @@ impl FaultInjector {
     /// The active faults with their targets, in the order in which they began.
     pub(super) fn active_faults(&self) -> Vec<(usize, Vec<NodeId>)> {
         let active_faults = self.active_targets.iter();
-        let mut active_faults: Vec<_> = active_faults
-            .map(|(fault_index, targets)| (*fault_index, targets.clone()))
-            .collect();
-        let injected_at = |fault_index: &usize| {
-            self.reports
-                .get(fault_index)
-                .map_or(0.0, |report| report.at_s)
-        };
+        let mut active_faults: Vec<_> =
+            active_faults.map(|(fault_index, targets)| (*fault_index, targets.clone())).collect();
+        let injected_at =
+            |fault_index: &usize| self.reports.get(fault_index).map_or(0.0, |report| report.at_s);
         active_faults.sort_by(|(a, _), (b, _)| injected_at(a).total_cmp(&injected_at(b)));
         active_faults
     }
@@ -293,8 +280,7 @@ impl FaultInjector {
         let fault = &spec.fault;
         match fault.family() {
             FaultFamily::Process => {
-                self.inject_process_fault(fault_index, fault, &targets, nodes)
-                    .await
+                self.inject_process_fault(fault_index, fault, &targets, nodes).await
             }
             FaultFamily::Link => self.degrade_links(fault, nodes).await,
             FaultFamily::Partition => {
@@ -302,8 +288,7 @@ impl FaultInjector {
                 send_link_commands(nodes, &commands).await
             }
             FaultFamily::Crash | FaultFamily::Disk => {
-                self.inject_disk_faults(fault_index, spec, &targets, nodes)
-                    .await
+                self.inject_disk_faults(fault_index, spec, &targets, nodes).await
             }
             FaultFamily::Damage => self.damage_logs(fault_index, spec, &targets, nodes).await,
             FaultFamily::Peer => {
@@ -314,8 +299,7 @@ impl FaultInjector {
                 Ok(())
             }
             FaultFamily::Membership => {
-                self.change_members(fault_index, fault, &targets, nodes)
-                    .await
+                self.change_members(fault_index, fault, &targets, nodes).await
             }
             FaultFamily::Clock => Err(anyhow!("real processes here share one clock")),
         }
@@ -331,8 +315,7 @@ impl FaultInjector {
         let fault = &spec.fault;
         match fault.family() {
             FaultFamily::Process => {
-                self.heal_processes(fault_index, fault, &active_targets, nodes)
-                    .await
+                self.heal_processes(fault_index, fault, &active_targets, nodes).await
             }
             FaultFamily::Link => self.restore_links(fault, nodes).await,
             FaultFamily::Partition => {
@@ -340,8 +323,7 @@ impl FaultInjector {
                 send_link_commands(nodes, &commands).await
             }
             FaultFamily::Crash | FaultFamily::Disk => {
-                self.clear_disk_faults(fault_index, spec, &active_targets, nodes)
-                    .await
+                self.clear_disk_faults(fault_index, spec, &active_targets, nodes).await
             }
             FaultFamily::Peer => self.end_attacks(fault_index, nodes).await,
             // These changes are permanent.
@@ -376,8 +358,7 @@ impl FaultInjector {
                 disk::expect_startup_rejection(*node, nodes).await?;
                 continue;
             }
-            self.throttled_processes
-                .retain(|(_, slowed_node), _| slowed_node != node);
+            self.throttled_processes.retain(|(_, slowed_node), _| slowed_node != node);
             match nodes.running_nodes().contains(node) {
                 true => running_nodes.push(*node),
                 false => down_nodes.push(*node),
@@ -435,9 +416,7 @@ impl FaultInjector {
                     if matches!(spec.fault, Fault::Eio(_)) {
                         self.expected_exits.arm(&[node]);
                     }
-                    nodes
-                        .send_disk_command(node, &disk::injection_command(&spec))
-                        .await?;
+                    nodes.send_disk_command(node, &disk::injection_command(&spec)).await?;
                 }
                 _ => {}
             }
@@ -535,9 +514,7 @@ pub(super) fn spec_report(spec: &FaultSpec, now: Duration) -> FaultReport {
 fn format_target(fault: &Fault) -> String {
     match fault {
         Fault::Cut(a, b) => format!("{a}-{b}"),
-        other => other
-            .target()
-            .map_or_else(|| "all".to_owned(), |target| target.to_string()),
+        other => other.target().map_or_else(|| "all".to_owned(), |target| target.to_string()),
     }
 }
 
@@ -562,9 +539,6 @@ mod tests {
         injection.await.expect("there is nothing to do");
         assert_eq!(nodes.running_nodes(), [NodeId(1)]);
         let missed_faults = injector.missed_faults();
-        assert!(
-            missed_faults[0].contains("kill:1@1s' was never injected: "),
-            "{missed_faults:?}"
-        );
+        assert!(missed_faults[0].contains("kill:1@1s' was never injected: "), "{missed_faults:?}");
     }
 }

@@ -34,10 +34,7 @@ impl FaultInjector {
     ) -> anyhow::Result<()> {
         let (property, _) = link_property(fault)?;
         let mut commands = self.baseline_link_commands(property);
-        for command in self
-            .active_link_commands()
-            .filter(|command| command.starts_with(property))
-        {
+        for command in self.active_link_commands().filter(|command| command.starts_with(property)) {
             let node_ids = (1..=self.node_count).map(NodeId);
             commands.extend(node_ids.map(|node| (node, command.clone())));
         }
@@ -61,16 +58,13 @@ impl FaultInjector {
     ) -> Vec<(NodeId, String)> {
         let isolate = |directions: &[Direction]| {
             let target_nodes = targets.iter();
-            target_nodes
-                .flat_map(|node| cuts::around(*node, self.node_count, directions))
-                .collect()
+            target_nodes.flat_map(|node| cuts::around(*node, self.node_count, directions)).collect()
         };
         let cut = match (fault, targets) {
             (Fault::Cut(..), [a, b]) => cuts::between(*a, *b),
-            (Fault::Cut(..), [first, rest @ ..]) => rest
-                .iter()
-                .flat_map(|other| cuts::between(*first, *other))
-                .collect(),
+            (Fault::Cut(..), [first, rest @ ..]) => {
+                rest.iter().flat_map(|other| cuts::between(*first, *other)).collect()
+            }
             (Fault::Isolate(_), _) => isolate(&[Direction::Out, Direction::In]),
             (Fault::Deaf(_), _) => isolate(&[Direction::In]),
             (Fault::Mute(_), _) => isolate(&[Direction::Out]),
@@ -111,10 +105,9 @@ fn link_property(fault: &Fault) -> anyhow::Result<(&'static str, String)> {
         Fault::Drop(rate) => Ok(("loss", format_percent(rate))),
         Fault::Dup(rate) => Ok(("dup", format_percent(rate))),
         Fault::Reorder(rate) => Ok(("reorder", format_percent(rate))),
-        Fault::Delay { mean, jitter } => Ok((
-            "delay",
-            format!("{}us±{}us", mean.as_micros(), jitter.as_micros()),
-        )),
+        Fault::Delay { mean, jitter } => {
+            Ok(("delay", format!("{}us±{}us", mean.as_micros(), jitter.as_micros())))
+        }
         _ => Err(anyhow!("{} is not a link fault", fault.kind())),
     }
 }
@@ -126,10 +119,7 @@ pub(super) async fn send_link_commands(
     commands: &[(NodeId, String)],
 ) -> anyhow::Result<()> {
     let running_nodes = nodes.running_nodes();
-    for (node, command) in commands
-        .iter()
-        .filter(|(node, _)| running_nodes.contains(node))
-    {
+    for (node, command) in commands.iter().filter(|(node, _)| running_nodes.contains(node)) {
         if nodes.queue_if_paused(*node, command) {
             continue;
         }

@@ -86,9 +86,7 @@ async fn transfer_leadership(fault: &Fault, node: NodeId, nodes: &Nodes) -> anyh
     for group in &groups {
         let group_client = nodes.operator().group(*group);
         // Do not retry: a failed transfer is a valid result.
-        let response = group_client
-            .manage(Manage::Transfer(successor), STEP_TIMEOUT)
-            .await;
+        let response = group_client.manage(Manage::Transfer(successor), STEP_TIMEOUT).await;
         match ManageError::decode::<NodeId>(response) {
             Ok(leader) => new_leaders.push(leader),
             Err(ManageError::TransferFailed) => {}
@@ -98,10 +96,9 @@ async fn transfer_leadership(fault: &Fault, node: NodeId, nodes: &Nodes) -> anyh
     Ok(match (&new_leaders[..], groups.len()) {
         ([], _) => "leadership stayed where it was".to_owned(),
         ([leader], 1) => format!("node {leader} leads"),
-        (new_leaders, group_count) => format!(
-            "leadership was handed over in {} of {group_count} groups",
-            new_leaders.len()
-        ),
+        (new_leaders, group_count) => {
+            format!("leadership was handed over in {} of {group_count} groups", new_leaders.len())
+        }
     })
 }
 

@@ -23,8 +23,7 @@ impl FaultInjector {
                 self.killed_targets.record_kill(*target, targets);
                 self.record_full_disks(targets, nodes).await;
                 for node in targets {
-                    self.throttled_processes
-                        .retain(|(_, slowed_node), _| slowed_node != node);
+                    self.throttled_processes.retain(|(_, slowed_node), _| slowed_node != node);
                     nodes.kill(*node).await?;
                 }
             }
@@ -48,9 +47,8 @@ impl FaultInjector {
         slowdown_factor: u32,
         nodes: &Nodes,
     ) {
-        let throttled_process = nodes
-            .pid(node)
-            .map(|pid| ThrottledProcess::begin(pid, slowdown_factor));
+        let throttled_process =
+            nodes.pid(node).map(|pid| ThrottledProcess::begin(pid, slowdown_factor));
         self.throttled_processes.extend(
             throttled_process.map(|throttled_process| ((fault_index, node), throttled_process)),
         );
@@ -69,9 +67,7 @@ impl FaultInjector {
                 // Another fault may have killed a target meanwhile.
                 let running_nodes = nodes.running_nodes();
                 let targets = targets.iter().copied();
-                let targets: Vec<_> = targets
-                    .filter(|node| running_nodes.contains(node))
-                    .collect();
+                let targets: Vec<_> = targets.filter(|node| running_nodes.contains(node)).collect();
                 resume(&targets, nodes).await?;
             }
             // Dropping them lets the processes continue.
@@ -123,9 +119,7 @@ impl Drop for ThrottledProcess {
 
 /// Signals a process that may be gone.
 fn send_signal(pid: u32, signal: Signal) {
-    let pid = i32::try_from(pid)
-        .ok()
-        .and_then(rustix::process::Pid::from_raw);
+    let pid = i32::try_from(pid).ok().and_then(rustix::process::Pid::from_raw);
     if let Some(pid) = pid {
         let _ = rustix::process::kill_process(pid, signal);
     }

@@ -72,15 +72,9 @@ mod tests {
     fn role_resolves_to_its_current_holder() {
         let with_leader = roles(Some(1));
         assert_eq!(with_leader.resolve(Target::Leader), Ok(vec![NodeId(1)]));
-        assert_eq!(
-            with_leader.resolve(Target::Coordinator),
-            Ok(vec![NodeId(1)])
-        );
+        assert_eq!(with_leader.resolve(Target::Coordinator), Ok(vec![NodeId(1)]));
         assert_eq!(with_leader.resolve(Target::Follower), Ok(vec![NodeId(2)]));
-        assert_eq!(
-            roles(None).resolve(Target::Participant),
-            Ok(vec![NodeId(1)])
-        );
+        assert_eq!(roles(None).resolve(Target::Participant), Ok(vec![NodeId(1)]));
         assert!(roles(None).resolve(Target::Leader).is_err());
         assert_eq!(
             with_leader.resolve(Target::Majority),
@@ -93,10 +87,7 @@ mod tests {
         let mut targets = KilledTargets::default();
         targets.record_kill(Target::Leader, &[NodeId(3)]);
         assert_eq!(targets.nodes_to_restart(Target::Leader), [NodeId(3)]);
-        assert_eq!(
-            targets.nodes_to_restart(Target::Node(NodeId(2))),
-            [NodeId(2)]
-        );
+        assert_eq!(targets.nodes_to_restart(Target::Node(NodeId(2))), [NodeId(2)]);
         assert!(targets.nodes_to_restart(Target::Follower).is_empty());
     }
 }

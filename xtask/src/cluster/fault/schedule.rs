@@ -76,11 +76,7 @@ impl Schedule {
                     refusal(format!("--fault '{text}' cannot be injected: {cause}"))
                 })?;
             let offset = start_offset(spec.when);
-            schedule.events.push(FaultEvent {
-                at: offset,
-                edge: Edge::Inject,
-                fault_index,
-            });
+            schedule.events.push(FaultEvent { at: offset, edge: Edge::Inject, fault_index });
             if let Some(duration) = spec.lasting {
                 schedule.events.push(FaultEvent {
                     at: offset + duration,
@@ -98,9 +94,7 @@ impl Schedule {
     /// Reports of all faults, for a run of which nothing else is known.
     pub(crate) fn reports(&self) -> Vec<FaultReport> {
         let faults = self.faults.iter();
-        faults
-            .map(|spec| spec_report(spec, start_offset(spec.when)))
-            .collect()
+        faults.map(|spec| spec_report(spec, start_offset(spec.when))).collect()
     }
 
     /// The first fault of one of these families.
@@ -261,12 +255,7 @@ mod tests {
             .collect();
         assert_eq!(
             events,
-            [
-                (1, Edge::Inject, 1),
-                (3, Edge::Inject, 0),
-                (5, Edge::Heal, 0),
-                (5, Edge::Inject, 2)
-            ]
+            [(1, Edge::Inject, 1), (3, Edge::Inject, 0), (5, Edge::Heal, 0), (5, Edge::Inject, 2)]
         );
     }
 

@@ -42,15 +42,10 @@ pub(super) fn tamper(
 /// promise to detect it.
 fn sealed_records(dir: &Path) -> anyhow::Result<Vec<RecordPlace>> {
     let locations = places(dir).context("looking for records to damage")?;
-    let sealed_locations: Vec<_> = locations
-        .into_iter()
-        .filter(|location| location.sealed)
-        .collect();
+    let sealed_locations: Vec<_> =
+        locations.into_iter().filter(|location| location.sealed).collect();
     match sealed_locations[..] {
-        [] => Err(anyhow!(
-            "the log in {} holds no sealed record",
-            dir.display()
-        )),
+        [] => Err(anyhow!("the log in {} holds no sealed record", dir.display())),
         _ => Ok(sealed_locations),
     }
 }
@@ -113,10 +108,7 @@ fn open_read_write(file: &Path) -> anyhow::Result<File> {
 }
 
 fn file_name(file: &Path) -> String {
-    file.file_name()
-        .unwrap_or_default()
-        .to_string_lossy()
-        .into_owned()
+    file.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
 fn newest_hard_state<'a>(
@@ -126,9 +118,7 @@ fn newest_hard_state<'a>(
     for location in records.iter().rev() {
         let mut bytes = vec![0; usize::try_from(location.bytes)?];
         open_read_write(&location.file)?.read_exact_at(&mut bytes, location.offset)?;
-        let text = injector
-            .catalogue
-            .format_record(&injector.algorithm, Bytes::from(bytes))?;
+        let text = injector.catalogue.format_record(&injector.algorithm, Bytes::from(bytes))?;
         if compat::is_hard_state(&text) {
             return Ok(Some(location));
         }

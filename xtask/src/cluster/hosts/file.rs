@@ -126,9 +126,7 @@ fn parse_host<'a>(
         }
         seen_keys.push(key);
         if !value.chars().all(is_shell_safe) || value.is_empty() {
-            return Err(format!(
-                "`{word}`: a value may contain only letters, digits and ._/@:+-"
-            ));
+            return Err(format!("`{word}`: a value may contain only letters, digits and ._/@:+-"));
         }
         match key {
             "ssh" if value.starts_with('-') => {
@@ -220,17 +218,11 @@ mod tests {
         let text = "# mine\n10.0.0.1\n\n10.0.0.2 ssh=me@db2 folder=/data # fast\n";
         let hosts = parse(text, fake_resolver).expect("it is good");
         assert_eq!(
-            (
-                hosts[0].ssh_destination.as_str(),
-                hosts[0].directory.as_str()
-            ),
+            (hosts[0].ssh_destination.as_str(), hosts[0].directory.as_str()),
             ("10.0.0.1", DEFAULT_DIRECTORY)
         );
         assert_eq!(
-            (
-                hosts[1].ssh_destination.as_str(),
-                hosts[1].directory.as_str()
-            ),
+            (hosts[1].ssh_destination.as_str(), hosts[1].directory.as_str()),
             ("me@db2", "/data")
         );
         assert_eq!(hosts[1].program, None);
@@ -243,9 +235,7 @@ mod tests {
             parse_list("db1, db2.example.org,", fake_resolver),
         ] {
             let hosts = hosts.expect("both are known");
-            let parsed_hosts = hosts
-                .iter()
-                .map(|spec| (spec.address, &spec.ssh_destination[..]));
+            let parsed_hosts = hosts.iter().map(|spec| (spec.address, &spec.ssh_destination[..]));
             let db = |last_octet| IpAddr::from([10, 0, 0, last_octet]);
             assert!(parsed_hosts.eq([(db(1), "db1"), (db(2), "db2.example.org")]));
         }
@@ -267,10 +257,7 @@ mod tests {
             ("::1 ssh=-oProxyCommand=x", "letters, digits"),
             ("::1 ssh=-l", "is not an ssh destination"),
             ("::1 folder=", "letters, digits"),
-            (
-                "::1 folder=/a ssh=b folder=/c",
-                "`folder=/c`: folder= is given twice",
-            ),
+            ("::1 folder=/a ssh=b folder=/c", "`folder=/c`: folder= is given twice"),
         ] {
             let reason = parse(text, fake_resolver).expect_err(text);
             assert!(reason.contains(expected), "{text}: {reason}");

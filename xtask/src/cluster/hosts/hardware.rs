@@ -6,9 +6,7 @@ use bench::report::{environment::parse_cpu_model, model::Machine};
 /// Queries the machine, as Linux or as macOS. A value that it does not report stays unknown.
 pub(super) async fn describe(shell: &Shell, name: String) -> Machine {
     let query = async |script: &str| {
-        let output = shell
-            .run_script(&format!("{{ {script}; }} 2>/dev/null"))
-            .await;
+        let output = shell.run_script(&format!("{{ {script}; }} 2>/dev/null")).await;
         output.ok().filter(|output| !output.is_empty())
     };
     let query_number = async |script: &str| query(script).await?.trim().parse::<u64>().ok();

@@ -103,10 +103,7 @@ impl Hosts {
     pub(crate) async fn find_in_memory_directory(&self) -> Option<(&str, &str)> {
         for host in &self.0 {
             if host.is_in_memory().await {
-                return Some((
-                    host.spec.ssh_destination.as_str(),
-                    host.spec.directory.as_str(),
-                ));
+                return Some((host.spec.ssh_destination.as_str(), host.spec.directory.as_str()));
             }
         }
         None
@@ -116,8 +113,7 @@ impl Hosts {
     pub(crate) fn remove_cluster(&self, cluster_name: &str) {
         for host in &self.0 {
             let directory = host.cluster_directory(cluster_name);
-            host.shell
-                .enqueue_script(&cleanup_script(&directory, &format!("{directory}/*.pid")));
+            host.shell.enqueue_script(&cleanup_script(&directory, &format!("{directory}/*.pid")));
         }
     }
 
@@ -141,11 +137,7 @@ impl Hosts {
                 || (fault.family() == FaultFamily::Peer && !all_on_loopback)
                 || matches!(fault, Fault::Slow(..) | Fault::Add(_) | Fault::Readmit(_))
         };
-        match faults
-            .faults
-            .iter()
-            .find(|spec| needs_local_nodes(&spec.fault))
-        {
+        match faults.faults.iter().find(|spec| needs_local_nodes(&spec.fault)) {
             Some(spec) if !specs.is_empty() => Err(refusal(format!(
                 "--fault '{spec}' needs the nodes on this machine; leave --hosts out"
             ))),
@@ -215,9 +207,7 @@ impl Host {
     async fn copy_program(&self) -> anyhow::Result<()> {
         let platform = &self.platform;
         let local_platform = std::process::Command::new("uname").arg("-sm").output()?;
-        let local_platform = String::from_utf8_lossy(&local_platform.stdout)
-            .trim()
-            .to_owned();
+        let local_platform = String::from_utf8_lossy(&local_platform.stdout).trim().to_owned();
         if local_platform != *platform {
             bail!(
                 "it is {platform}, and this program is for {local_platform}; build one for it and name it with program=PATH"
@@ -338,8 +328,7 @@ impl Host {
             Signal::CONT => "CONT",
             other => bail!("{other:?} cannot be sent to another machine"),
         };
-        self.shell
-            .enqueue_script(&format!("kill -s {signal_name} {pid}"));
+        self.shell.enqueue_script(&format!("kill -s {signal_name} {pid}"));
         Ok(())
     }
 
@@ -349,20 +338,11 @@ impl Host {
     /// If the process is gone, or the system does not report them.
     pub(crate) async fn usage(&self, pid: u32) -> anyhow::Result<Usage> {
         if !self.platform.starts_with("Linux") {
-            let ps_output = self
-                .shell
-                .run_script(&format!("ps -o time= -p {pid}"))
-                .await?;
+            let ps_output = self.shell.run_script(&format!("ps -o time= -p {pid}")).await?;
             return Ok(proc::parse_ps(&ps_output)?);
         }
-        let stat = self
-            .shell
-            .run_script(&format!("cat /proc/{pid}/stat"))
-            .await?;
-        let status = self
-            .shell
-            .run_script(&format!("cat /proc/{pid}/status"))
-            .await?;
+        let stat = self.shell.run_script(&format!("cat /proc/{pid}/stat")).await?;
+        let status = self.shell.run_script(&format!("cat /proc/{pid}/status")).await?;
         Ok(proc::parse_proc(&stat, &status)?)
     }
 }

@@ -81,10 +81,7 @@ impl Shell {
     pub(super) async fn run_script(&self, script: &str) -> anyhow::Result<String> {
         let (reply_tx, reply_rx) = oneshot::channel();
         // If the shell has ended, the receiver below reports that.
-        let _ = self.request_tx.send(Request {
-            script: script.to_owned(),
-            reply: Some(reply_tx),
-        });
+        let _ = self.request_tx.send(Request { script: script.to_owned(), reply: Some(reply_tx) });
         match reply_rx.await {
             Ok(reply) => reply,
             Err(_) => bail!("the connection was lost"),
@@ -93,10 +90,7 @@ impl Shell {
 
     /// Executes a script after all earlier ones, without waiting.
     pub(super) fn enqueue_script(&self, script: &str) {
-        let _ = self.request_tx.send(Request {
-            script: script.to_owned(),
-            reply: None,
-        });
+        let _ = self.request_tx.send(Request { script: script.to_owned(), reply: None });
     }
 }
 
@@ -170,9 +164,7 @@ mod tests {
     const PLAIN_SSH_SCRIPT: &str = "exec sh -c \"$2\"";
 
     async fn open_shell(ssh_script: &str, shells: &OpenShells) -> Shell {
-        Shell::open(&fake_ssh(ssh_script), shells)
-            .await
-            .expect("there is a shell")
+        Shell::open(&fake_ssh(ssh_script), shells).await.expect("there is a shell")
     }
 
     #[tokio::test]
@@ -181,17 +173,8 @@ mod tests {
         let shells = OpenShells::default();
         let shell = open_shell(PLAIN_SSH_SCRIPT, &shells).await;
         shell.enqueue_script("x=7");
-        assert_eq!(
-            shell
-                .run_script("echo $x; printf end")
-                .await
-                .expect("it works"),
-            "7\nend"
-        );
-        let error = shell
-            .run_script("echo no; false")
-            .await
-            .expect_err("it fails");
+        assert_eq!(shell.run_script("echo $x; printf end").await.expect("it works"), "7\nend");
+        let error = shell.run_script("echo no; false").await.expect_err("it fails");
         assert_eq!(error.to_string(), "no (status 1)");
         let text = "cat <<'E'\nline $x\nE\ntrue";
         assert_eq!(shell.run_script(text).await.expect("it works"), "line $x");
@@ -202,14 +185,8 @@ mod tests {
         // The shells end with it.
         let shells = OpenShells::default();
         let shell = open_shell(PLAIN_SSH_SCRIPT, &shells).await;
-        let error = shell
-            .run_script("echo refused >&3; exit 3")
-            .await
-            .expect_err("it is gone");
-        assert!(
-            error.to_string().contains("the connection was lost"),
-            "{error}"
-        );
+        let error = shell.run_script("echo refused >&3; exit 3").await.expect_err("it is gone");
+        assert!(error.to_string().contains("the connection was lost"), "{error}");
         let error = shell.run_script("true").await.expect_err("it is gone");
         assert_eq!(error.to_string(), "the connection was lost");
     }
@@ -237,9 +214,6 @@ mod tests {
         shell.run_script(&trap).await.expect("it works");
         drop(shell);
         shells.wait_for_exit().await;
-        assert_eq!(
-            std::fs::read_to_string(&file).expect("it was written"),
-            "bye\n"
-        );
+        assert_eq!(std::fs::read_to_string(&file).expect("it was written"), "bye\n");
     }
 }

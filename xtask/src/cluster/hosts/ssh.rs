@@ -94,10 +94,7 @@ impl StartFailure {
 
 impl Ssh {
     pub(super) fn new(args: &[String], destination: &str) -> Self {
-        Self {
-            args: args.to_vec(),
-            destination: destination.to_owned(),
-        }
+        Self { args: args.to_vec(), destination: destination.to_owned() }
     }
 
     /// Starts `script` in `sh`, and retries while the server is at one of its limits. Standard
@@ -144,9 +141,7 @@ impl Ssh {
         // A write fails if the receiver has failed, whose output explains more.
         let _ = session.stdin.write_all(program).await;
         let reply = timeout(UPLOAD_TIMEOUT, read_line(&mut session.stdout)).await;
-        let reply = reply
-            .context("no confirmation arrived")?
-            .unwrap_or_default();
+        let reply = reply.context("no confirmation arrived")?.unwrap_or_default();
         if reply.trim() == "ok" {
             return Ok(());
         }
@@ -189,14 +184,9 @@ impl Ssh {
             None
         };
         match timeout(START_TIMEOUT, wait_for_marker).await {
-            Ok(Some((pid, is_binary_safe))) => Ok(Ok(Session {
-                process,
-                stdin,
-                stdout,
-                stderr,
-                pid,
-                is_binary_safe,
-            })),
+            Ok(Some((pid, is_binary_safe))) => {
+                Ok(Ok(Session { process, stdin, stdout, stderr, pid, is_binary_safe }))
+            }
             Ok(None) => {
                 let _ = timeout(STDERR_TIMEOUT, process.wait()).await;
                 Ok(Err(banner + "\n" + &stderr.tail().await))
@@ -280,16 +270,11 @@ impl ErrorOutput {
                 if !task.is_finished() {
                     let _ = timeout(STDERR_TIMEOUT, task).await;
                 }
-                captured_tail
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .clone()
+                captured_tail.lock().unwrap_or_else(PoisonError::into_inner).clone()
             }
             Self::Logged(log, start_offset) => {
                 let bytes = fs::read(log).unwrap_or_default();
-                tail(&String::from_utf8_lossy(
-                    bytes.get(*start_offset..).unwrap_or_default(),
-                ))
+                tail(&String::from_utf8_lossy(bytes.get(*start_offset..).unwrap_or_default()))
             }
         }
     }
@@ -310,11 +295,7 @@ pub(crate) async fn read_line(reader: &mut (impl AsyncBufRead + Unpin)) -> Optio
 
 /// The last lines of `text` that are not blank, each ending in LF.
 fn tail(text: &str) -> String {
-    let lines: Vec<_> = text
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.is_empty())
-        .collect();
+    let lines: Vec<_> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let last_lines = &lines[lines.len().saturating_sub(TAIL_LINES)..];
     last_lines.iter().flat_map(|line| [*line, "\n"]).collect()
 }
@@ -356,17 +337,10 @@ pub(super) mod tests {
         let script = format!("echo $$; exec head -c {}", sent_bytes.len());
         let mut session = ssh.start(&script, None).await.expect("it starts");
         session.require_binary("").expect("it is clean");
-        session
-            .stdin
-            .write_all(&sent_bytes)
-            .await
-            .expect("it reads");
+        session.stdin.write_all(&sent_bytes).await.expect("it reads");
         let mut received_bytes = Vec::new();
-        let read_result = timeout(
-            START_TIMEOUT,
-            session.stdout.read_to_end(&mut received_bytes),
-        )
-        .await;
+        let read_result =
+            timeout(START_TIMEOUT, session.stdout.read_to_end(&mut received_bytes)).await;
         read_result.expect("it ends").expect("it is a pipe");
         let expected = [format!("{}\n", session.pid).as_bytes(), &sent_bytes].concat();
         assert!(received_bytes == expected, "{ssh:?}");
@@ -418,12 +392,7 @@ pub(super) mod tests {
             "mux_client_request_session: session request failed: Session open refused by peer";
         for (fails_while, error, expected_attempt_count, should_start) in [
             ("[ $n -le 2 ]", dropped_error, 3, true),
-            (
-                "[ \"${all#*-S none}\" = \"$all\" ]",
-                sessions_exhausted_error,
-                2,
-                true,
-            ),
+            ("[ \"${all#*-S none}\" = \"$all\" ]", sessions_exhausted_error, 2, true),
             ("true", sessions_exhausted_error, 2, false),
             ("true", "Permission denied (publickey).", 1, false),
         ] {

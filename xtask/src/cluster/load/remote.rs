@@ -92,13 +92,9 @@ impl Generators {
             let assignment = Assignment {
                 load: load.clone(),
                 site: index,
-                addresses: addresses
-                    .map(|(node, address)| (node.0, *address))
-                    .collect(),
+                addresses: addresses.map(|(node, address)| (node.0, *address)).collect(),
             };
-            generator
-                .send(&(serde_json::to_string(&assignment)? + "\n"))
-                .await?;
+            generator.send(&(serde_json::to_string(&assignment)? + "\n")).await?;
             generators.push(generator);
         }
         for generator in &mut generators {
@@ -129,25 +125,19 @@ impl Generators {
     /// When a generator has failed: figures without one of the sites would mislead.
     pub(crate) async fn collect(self, load: &Load<Connections>) -> anyhow::Result<()> {
         for mut generator in self.0 {
-            let line = generator
-                .receive(SUMMARY_TIMEOUT + load.window.timeout)
-                .await?;
+            let line = generator.receive(SUMMARY_TIMEOUT + load.window.timeout).await?;
             let context = || format!("reading the results of the clients at {}", generator.site);
             let summary: Summary = serde_json::from_str(&line).with_context(context)?;
             let mut journal = Vec::new();
             let mut journal_reader = generator.session.stdout.take(summary.journal_bytes);
-            let received_bytes = journal_reader
-                .read_to_end(&mut journal)
-                .await
-                .with_context(context)?;
+            let received_bytes =
+                journal_reader.read_to_end(&mut journal).await.with_context(context)?;
             ensure!(
                 received_bytes as u64 == summary.journal_bytes,
                 "{}: they are incomplete",
                 context()
             );
-            load.records
-                .replay(&journal, load.clients)
-                .with_context(context)?;
+            load.records.replay(&journal, load.clients).with_context(context)?;
             if let Some(reason) = summary.most_common_rejection {
                 load.refusals.note(&reason);
             }
@@ -165,11 +155,7 @@ impl Generator {
         cluster_name: &str,
         directory: &Path,
     ) -> anyhow::Result<Self> {
-        let Files {
-            certificate,
-            key,
-            authority,
-        } = Files::of(Role::Client, Path::new(""));
+        let Files { certificate, key, authority } = Files::of(Role::Client, Path::new(""));
         let files = [certificate, key, authority].map(|file| file.display().to_string());
         host.upload_files(cluster_name, directory, &files).await?;
         let session = host.start_load_generator(cluster_name, site_index).await;
@@ -199,10 +185,7 @@ impl Generator {
     async fn failure(&mut self, description: &str) -> anyhow::Error {
         let stderr = self.session.stderr.tail().await;
         let last_line = stderr.lines().last().unwrap_or("it printed no error");
-        anyhow!(
-            "the load generator at {} {description}: {last_line}",
-            self.site
-        )
+        anyhow!("the load generator at {} {description}: {last_line}", self.site)
     }
 }
 
@@ -211,16 +194,10 @@ impl Generator {
 /// # Errors
 /// When the assignment is invalid, or the parent has gone.
 pub(crate) fn command(directory: &Path) -> anyhow::Result<u8> {
-    let Assignment {
-        load,
-        site,
-        addresses,
-    } = serde_json::from_str(&read_line()?)
+    let Assignment { load, site, addresses } = serde_json::from_str(&read_line()?)
         .context("reading the assignment; all machines must run the same version")?;
-    let addresses: BTreeMap<_, _> = addresses
-        .into_iter()
-        .map(|(node, address)| (NodeId(node), address))
-        .collect();
+    let addresses: BTreeMap<_, _> =
+        addresses.into_iter().map(|(node, address)| (NodeId(node), address)).collect();
     crate::proc::raise_open_files_limit();
     let runtime = tokio::runtime::Runtime::new().context("starting the runtime")?;
     let _entered = runtime.enter();
@@ -229,10 +206,7 @@ pub(crate) fn command(directory: &Path) -> anyhow::Result<u8> {
     let load = Arc::new(load);
     let clients = runtime.block_on(clients_at(&load, site))?;
     write_output(&[READY_LINE.as_bytes()])?;
-    ensure!(
-        read_line()? == START_LINE,
-        "the parent did not start the load"
-    );
+    ensure!(read_line()? == START_LINE, "the parent did not start the load");
     std::thread::spawn(|| {
         // The parent sends nothing more, so this returns when it has gone.
         let _ = read_line();

@@ -82,10 +82,7 @@ impl LoadSpec {
             workload: plan.workload,
             window: plan.window,
             // On shards, a transaction has this many keys.
-            node_count: plan
-                .shard_count
-                .and(plan.participant_count)
-                .unwrap_or(plan.node_count),
+            node_count: plan.shard_count.and(plan.participant_count).unwrap_or(plan.node_count),
             process_count: plan.process_count(),
             group_count: plan.group_count,
             shard_count: plan.shard_count,
@@ -121,10 +118,7 @@ impl LoadSpec {
             Connections::new(&open_connections(self.client_count, None)?, &groups.ids());
         for site in &self.sites {
             let client_count = self.client_count.div_ceil(self.sites.len() as u32);
-            caller.add_site(
-                &open_connections(client_count, site.link()?.as_ref())?,
-                &groups.ids(),
-            );
+            caller.add_site(&open_connections(client_count, site.link()?.as_ref())?, &groups.ids());
         }
         let records = RecordShards::new(self.window, self.checks_history, cores() as usize);
         Ok(Load {

@@ -60,12 +60,7 @@ struct InFlightStats {
 /// The node that has received the latest call.
 type LastCalledNode = Mutex<Option<NodeId>>;
 
-struct FakeNodes(
-    Vec<Behaviour>,
-    StoreState,
-    Mutex<InFlightStats>,
-    LastCalledNode,
-);
+struct FakeNodes(Vec<Behaviour>, StoreState, Mutex<InFlightStats>, LastCalledNode);
 
 impl FakeNodes {
     /// Executes an operation. Versions count all writes.
@@ -77,18 +72,11 @@ impl FakeNodes {
                 if stores_writes {
                     stored_values.insert(key, (*write_count, value));
                 }
-                kv::Outcome::Written {
-                    position: *write_count,
-                    version: Version(*write_count),
-                }
+                kv::Outcome::Written { position: *write_count, version: Version(*write_count) }
             }
             kv::Operation::Get { key } => {
                 let (version, value) = stored_values.get(&key).cloned().unwrap_or_default();
-                kv::Outcome::Value {
-                    position: *write_count,
-                    version: Version(version),
-                    value,
-                }
+                kv::Outcome::Value { position: *write_count, version: Version(version), value }
             }
             other => panic!("no client sends {other:?}"),
         }
@@ -174,10 +162,9 @@ impl Caller for FakeNodes {
                 Err(CallError::Timeout)
             }
             Behaviour::Reject(refusal) => Ok(Answer::Refused(refusal)),
-            Behaviour::Unreachable => Err(CallError::Unreachable {
-                node: replica.node,
-                reason: "gone".to_owned(),
-            }),
+            Behaviour::Unreachable => {
+                Err(CallError::Unreachable { node: replica.node, reason: "gone".to_owned() })
+            }
         }
     }
 }
@@ -227,10 +214,7 @@ async fn run_load(
         load_mut.window.timeout = Duration::from_secs(10);
     }
     let clients = clients(&load).await.expect("the workload is good");
-    start(&load, clients)
-        .expect("it can be run")
-        .join_all()
-        .await;
+    start(&load, clients).expect("it can be run").join_all().await;
     let load = Arc::into_inner(load).expect("every client has ended");
     let last_called_node = *load.caller.3.lock().expect("the lock is not poisoned");
     (load.records.close(), last_called_node)
@@ -274,21 +258,13 @@ async fn acknowledged_writes_that_are_lost_do_not_pass_the_check() {
         let reads = entries.filter(|entry| matches!(entry.operation, kv::Operation::Get { .. }));
         assert_eq!(reads.count(), written_key_count);
         let check = verify::check_linearizable(&records, None).expect("it was asked for");
-        assert_eq!(
-            (check.ok, check.is_broken()),
-            (is_safe, !is_safe),
-            "{check:?}"
-        );
+        assert_eq!((check.ok, check.is_broken()), (is_safe, !is_safe), "{check:?}");
     }
 }
 
 #[tokio::test]
 async fn keys_that_cannot_be_read_after_the_load_are_counted() {
-    let load = new_load(
-        Contract::Register,
-        vec![Behaviour::Reject(Refusal::Busy)],
-        None,
-    );
+    let load = new_load(Contract::Register, vec![Behaviour::Reject(Refusal::Busy)], None);
     let read_back = async || {
         let unread_keys = read_written(&load, Duration::ZERO, |_, _| {}).await;
         unread_keys.expect("the workload is good")
@@ -298,8 +274,7 @@ async fn keys_that_cannot_be_read_after_the_load_are_counted() {
     for key in [7, 7, 8] {
         let write = client.write_to(key).operation;
         let operation_times = (Duration::ZERO, Duration::ZERO);
-        load.records
-            .remember(1, write, operation_times, Outcome::Timeout, None);
+        load.records.remember(1, write, operation_times, Outcome::Timeout, None);
     }
     assert_eq!(read_back().await.as_deref(), Some("2 of 2 keys"));
     let load = Arc::into_inner(load).expect("every client has ended");
@@ -327,21 +302,13 @@ async fn readback_concurrency_follows_client_count_unless_values_are_large() {
         for key in 0..if max_in_flight == 1 { 4 } else { 400 } {
             let write = client.write_to(key).operation;
             let operation_times = (Duration::ZERO, Duration::ZERO);
-            load.records
-                .remember(1, write, operation_times, Outcome::Timeout, None);
+            load.records.remember(1, write, operation_times, Outcome::Timeout, None);
         }
         let unread_keys = read_written(&load, Duration::from_secs(60), |_, _| {}).await;
         assert_eq!(unread_keys.expect("the workload is good"), None);
         let stats = load.caller.2.lock().expect("the lock is not poisoned");
-        assert_eq!(
-            stats.in_flight_max, max_in_flight,
-            "{payload} bytes, {client_count} clients"
-        );
-        assert!(
-            stats.shortest_timeout >= Some(attempt_timeout),
-            "{:?}",
-            stats.shortest_timeout
-        );
+        assert_eq!(stats.in_flight_max, max_in_flight, "{payload} bytes, {client_count} clients");
+        assert!(stats.shortest_timeout >= Some(attempt_timeout), "{:?}", stats.shortest_timeout);
     }
 }
 
@@ -356,10 +323,7 @@ async fn fill_fails_early_if_keys_cannot_be_written_in_time() {
         let fill_result = fill(&load, |_| {}).await;
         // This is virtual time.
         let is_early = started_at.elapsed() < Duration::from_secs(30);
-        assert_eq!(
-            (fill_result.is_ok(), is_early),
-            (fits_in_time, !fits_in_time)
-        );
+        assert_eq!((fill_result.is_ok(), is_early), (fits_in_time, !fits_in_time));
         if let Err(error) = fill_result {
             assert!(error.to_string().contains("fewer --keys"), "{error}");
         }
@@ -374,13 +338,9 @@ async fn transactions_without_concurrent_reads_are_unchecked() {
     assert_eq!(unobserved(&load), None, "nothing was changed");
     let change = load.client(1).expect("the workload is good").write_to(7);
     let operation_times = (Duration::ZERO, Duration::ZERO);
-    load.records
-        .transacted(1, &change, operation_times, Outcome::Done, None);
+    load.records.transacted(1, &change, operation_times, Outcome::Done, None);
     let reason = unobserved(&load).expect("there were no reads");
-    assert!(
-        reason.starts_with("unchecked: no read completed"),
-        "{reason}"
-    );
+    assert!(reason.starts_with("unchecked: no read completed"), "{reason}");
     let unread_accounts = read_all(&load, Duration::ZERO, |_, _| {}).await;
     assert_eq!(unread_accounts.expect("the workload is good"), None);
     assert_eq!(unobserved(&load), None, "now there are");
@@ -391,18 +351,9 @@ async fn transactions_without_concurrent_reads_are_unchecked() {
 async fn check_does_not_wait_for_every_account_of_unresponsive_shards() {
     let timeout = Duration::from_secs(10);
     for (behaviour, unread_accounts) in [
-        (
-            Behaviour::Silent,
-            Some("the accounts of 400 of 400 numbers"),
-        ),
-        (
-            Behaviour::Unreachable,
-            Some("the accounts of 400 of 400 numbers"),
-        ),
-        (
-            Behaviour::Locked(7),
-            Some("the accounts of 1 of 400 numbers"),
-        ),
+        (Behaviour::Silent, Some("the accounts of 400 of 400 numbers")),
+        (Behaviour::Unreachable, Some("the accounts of 400 of 400 numbers")),
+        (Behaviour::Locked(7), Some("the accounts of 1 of 400 numbers")),
         (Behaviour::Accounts, None),
     ] {
         let mut load = new_load(Contract::AtomicCommit, vec![behaviour; 3], None);
@@ -411,21 +362,13 @@ async fn check_does_not_wait_for_every_account_of_unresponsive_shards() {
         for account_number in 0..400 {
             let change = client.write_to(account_number);
             let operation_times = (Duration::ZERO, Duration::ZERO);
-            load.records
-                .transacted(1, &change, operation_times, Outcome::Done, None);
+            load.records.transacted(1, &change, operation_times, Outcome::Done, None);
         }
         let started_at = Instant::now();
         let result = read_all(&load, timeout, |_, _| {}).await;
-        assert_eq!(
-            result.expect("the workload is good").as_deref(),
-            unread_accounts
-        );
+        assert_eq!(result.expect("the workload is good").as_deref(), unread_accounts);
         // This is virtual time.
-        assert!(
-            started_at.elapsed() < 2 * timeout,
-            "{:?}",
-            started_at.elapsed()
-        );
+        assert!(started_at.elapsed() < 2 * timeout, "{:?}", started_at.elapsed());
     }
 }
 
@@ -455,10 +398,7 @@ async fn transfers_of_unknown_outcome_are_counted_for_their_accounts() {
     let load = Arc::into_inner(load).expect("every client has ended");
     let records = load.records.close();
     let transfers = records.transfers();
-    let unknown_counts = transfers
-        .accounts
-        .values()
-        .map(|(_, unknown_count)| unknown_count);
+    let unknown_counts = transfers.accounts.values().map(|(_, unknown_count)| unknown_count);
     assert!(transfers.open > 0);
     assert_eq!((transfers.done, unknown_counts.sum()), (0, transfers.open));
 }
@@ -466,17 +406,11 @@ async fn transfers_of_unknown_outcome_are_counted_for_their_accounts() {
 #[tokio::test(start_paused = true)]
 async fn clients_follow_the_hint_of_a_node_that_does_not_lead() {
     let not_leader = Behaviour::Reject(Refusal::NotLeader(Some(NodeId(3))));
-    let (records, last_called_node) = run_load(
-        vec![not_leader, Behaviour::Unreachable, Behaviour::Respond],
-        None,
-    )
-    .await;
+    let (records, last_called_node) =
+        run_load(vec![not_leader, Behaviour::Unreachable, Behaviour::Respond], None).await;
     let measurements = records.recorder().measured();
     assert_eq!(last_called_node, Some(NodeId(3)));
-    assert_eq!(
-        (measurements.counts.failed, measurements.counts.timeouts),
-        (0, 0)
-    );
+    assert_eq!((measurements.counts.failed, measurements.counts.timeouts), (0, 0));
     assert!(measurements.counts.done > 0);
 }
 
@@ -485,10 +419,7 @@ async fn a_silent_node_costs_each_client_one_unknown_operation() {
     let (records, last_called_node) =
         run_load(vec![Behaviour::Silent, Behaviour::Respond], None).await;
     let history = records.history().expect("it was asked for");
-    let unknown_count = history
-        .iter()
-        .filter(|entry| entry.returned.is_none())
-        .count();
+    let unknown_count = history.iter().filter(|entry| entry.returned.is_none()).count();
     assert_eq!(unknown_count, 4);
     assert_eq!(last_called_node, Some(NodeId(2)));
     assert_eq!(records.recorder().measured().lost, 0);
@@ -499,10 +430,7 @@ async fn operation_that_is_always_rejected_fails_and_is_not_in_the_history() {
     let (records, _) = run_load(vec![Behaviour::Reject(Refusal::Busy)], None).await;
     let measurements = records.recorder().measured();
     assert!(measurements.counts.failed > 0);
-    assert_eq!(
-        (measurements.counts.done, measurements.counts.timeouts),
-        (0, 0)
-    );
+    assert_eq!((measurements.counts.done, measurements.counts.timeouts), (0, 0));
     assert_eq!(records.history().map(<[_]>::len), Some(0));
 }
 
@@ -512,10 +440,7 @@ async fn an_open_loop_drains_and_loses_nothing() {
     let measurements = records.recorder().measured();
     assert_eq!(measurements.lost, 0);
     // 100 are expected in the window; six standard deviations of a Poisson count are 60.
-    assert!(
-        (40..160).contains(&measurements.counts.done),
-        "{measurements:?}"
-    );
+    assert!((40..160).contains(&measurements.counts.done), "{measurements:?}");
 }
 
 #[tokio::test]
@@ -524,10 +449,7 @@ async fn an_open_loop_counts_the_wait_for_a_free_client() {
     let (records, _) = run_load(vec![Behaviour::Slow], Some(300.0)).await;
     let measurements = records.recorder().measured();
     assert_eq!(measurements.lost, 0);
-    assert!(
-        measurements.latency.mean > 1.2 * measurements.service.mean,
-        "{measurements:?}"
-    );
+    assert!(measurements.latency.mean > 1.2 * measurements.service.mean, "{measurements:?}");
 }
 
 /// Regression test: operations that waited for an idle client used to exhaust memory.
@@ -550,11 +472,7 @@ async fn an_open_loop_that_is_far_too_fast_for_its_clients_ends() {
 /// Transfers write regardless of the read ratio, so each one carries the payload.
 #[test]
 fn transfers_carry_the_payload_in_a_run_of_reads() {
-    let workload = Workload {
-        read_ratio: 1.0,
-        payload: 4096,
-        ..Workload::default()
-    };
+    let workload = Workload { read_ratio: 1.0, payload: 4096, ..Workload::default() };
     let client = LoadClient::new(0, Contract::AtomicCommit, 3, None, &workload);
     let request = client.expect("the workload is good").question();
     assert!(request.body.len() > 4096, "{} bytes", request.body.len());

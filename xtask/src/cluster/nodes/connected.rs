@@ -105,15 +105,9 @@ mod tests {
             let connections: BTreeMap<_, _> = lists.collect();
             most_disconnected(&nodes, &connections)
         };
-        assert_eq!(
-            find_isolated(&[(1, &[2, 3]), (2, &[1, 3]), (3, &[1, 2])]),
-            None
-        );
+        assert_eq!(find_isolated(&[(1, &[2, 3]), (2, &[1, 3]), (3, &[1, 2])]), None);
         let node_1_isolated = Some((NodeId(1), vec![NodeId(2), NodeId(3)]));
-        assert_eq!(
-            find_isolated(&[(1, &[]), (2, &[3]), (3, &[2])]),
-            node_1_isolated
-        );
+        assert_eq!(find_isolated(&[(1, &[]), (2, &[3]), (3, &[2])]), node_1_isolated);
         assert_eq!(find_isolated(&[(2, &[3]), (3, &[2])]), node_1_isolated);
         // An unknown connection does not count as missing.
         assert_eq!(find_isolated(&[(2, &[1, 3])]), None);

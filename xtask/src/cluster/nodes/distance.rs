@@ -68,10 +68,7 @@ async fn poll_until_connected(
 ) {
     let deadline = Instant::now() + timeout;
     while measurements.iter().any(|(_, rtts)| rtts.is_connecting) {
-        for (node, rtts) in measurements
-            .iter_mut()
-            .filter(|(_, rtts)| rtts.is_connecting)
-        {
+        for (node, rtts) in measurements.iter_mut().filter(|(_, rtts)| rtts.is_connecting) {
             let remaining_time = deadline.saturating_duration_since(Instant::now());
             if remaining_time.is_zero() {
                 return;
@@ -90,10 +87,7 @@ fn longest_rtt(node_rtts: &[NodeRtts], node_count: usize) -> (Duration, bool) {
     client_rtts.sort_unstable();
     if client_rtts.len() < node_count {
         // Assume that an unresponsive node is as far away as the farthest.
-        client_rtts.resize(
-            node_count,
-            client_rtts.last().copied().unwrap_or(FALLBACK_RTT),
-        );
+        client_rtts.resize(node_count, client_rtts.last().copied().unwrap_or(FALLBACK_RTT));
     }
     // The direct path between two nodes is rarely longer than the one through this machine.
     let detour_rtt: Duration = client_rtts.iter().rev().take(2).sum();
@@ -119,10 +113,7 @@ impl Nodes {
             requests.spawn(timeout(PING_TIMEOUT, async move {
                 // The first response includes a handshake.
                 operator.inspect(node, PING_TIMEOUT).await.ok()?;
-                let mut rtts = NodeRtts {
-                    client_rtt: PING_TIMEOUT,
-                    ..NodeRtts::default()
-                };
+                let mut rtts = NodeRtts { client_rtt: PING_TIMEOUT, ..NodeRtts::default() };
                 for _ in 0..PING_COUNT {
                     let sent_at = Instant::now();
                     let status = operator.inspect(node, PING_TIMEOUT).await.ok()?;
@@ -133,9 +124,8 @@ impl Nodes {
             }));
         }
         let responses = requests.join_all().await.into_iter();
-        let mut measurements: Vec<_> = responses
-            .filter_map(|response| response.ok().flatten())
-            .collect();
+        let mut measurements: Vec<_> =
+            responses.filter_map(|response| response.ok().flatten()).collect();
         let rtts_of = |measurements: &[(NodeId, NodeRtts)]| -> Vec<_> {
             measurements.iter().map(|(_, rtts)| *rtts).collect()
         };
@@ -200,13 +190,7 @@ mod tests {
             let response = responses.lock().expect("the lock is not poisoned").pop();
             response.map(str::to_owned)
         };
-        poll_until_connected(
-            &mut measurements,
-            2,
-            Duration::from_secs(3600),
-            fetch_status,
-        )
-        .await;
+        poll_until_connected(&mut measurements, 2, Duration::from_secs(3600), fetch_status).await;
         let [(_, near_rtts), (_, multi_group_rtts)] = measurements;
         assert!(near_rtts.has_all_peer_rtts && !multi_group_rtts.has_all_peer_rtts);
         assert_eq!(near_rtts.peer_rtt, Duration::from_micros(1500));
@@ -214,15 +198,10 @@ mod tests {
 
     #[test]
     fn single_node_needs_no_rtt_estimate() {
-        let mut single_node = NodeRtts {
-            client_rtt: Duration::from_millis(40),
-            ..NodeRtts::default()
-        };
+        let mut single_node =
+            NodeRtts { client_rtt: Duration::from_millis(40), ..NodeRtts::default() };
         single_node.update_from_status(r#"{"leader": 1}"#, 0);
-        assert_eq!(
-            longest_rtt(&[single_node], 1),
-            (single_node.client_rtt, false)
-        );
+        assert_eq!(longest_rtt(&[single_node], 1), (single_node.client_rtt, false));
     }
 
     /// Nodes with several groups do not report round trips, and a node may not respond at all.
@@ -236,11 +215,7 @@ mod tests {
             is_connecting: false,
         };
         assert_eq!(longest_rtt(&[near_rtts; 3], 3), (ms(90), false));
-        let without_peer_rtts = NodeRtts {
-            peer_rtt: ms(0),
-            has_all_peer_rtts: false,
-            ..near_rtts
-        };
+        let without_peer_rtts = NodeRtts { peer_rtt: ms(0), has_all_peer_rtts: false, ..near_rtts };
         assert_eq!(longest_rtt(&[without_peer_rtts; 3], 3), (ms(160), true));
         assert_eq!(longest_rtt(&[near_rtts], 3), (ms(160), true));
         assert_eq!(longest_rtt(&[], 3), (4 * FALLBACK_RTT, true));

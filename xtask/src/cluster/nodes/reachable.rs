@@ -40,9 +40,8 @@ impl Nodes {
             Some(false) => PROBE_TIMEOUT / 10,
             _ => PROBE_TIMEOUT,
         };
-        let is_responsive = responds(address, time_limit + self.slack)
-            .await
-            .with_context(|| {
+        let is_responsive =
+            responds(address, time_limit + self.slack).await.with_context(|| {
                 format!(
                     "cannot send UDP to node {node} at {address}; check the route and the firewall"
                 )
@@ -92,10 +91,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_port_that_drops_datagrams_is_diagnosed_within_fifteen_seconds() {
         let silent_socket = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
-        let (address, started_at) = (
-            silent_socket.local_addr().expect("it is bound"),
-            Instant::now(),
-        );
+        let (address, started_at) =
+            (silent_socket.local_addr().expect("it is bound"), Instant::now());
         assert!(!responds(address, PROBE_TIMEOUT).await.expect("it is sent"));
         assert!(started_at.elapsed() < Duration::from_secs(15));
     }

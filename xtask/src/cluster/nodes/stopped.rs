@@ -36,9 +36,7 @@ impl Nodes {
     /// Queues a link command for a paused process. Returns whether the process is paused.
     pub(crate) fn queue_if_paused(&mut self, node: NodeId, command: &str) -> bool {
         let queued_commands = self.paused.get_mut(&node);
-        queued_commands
-            .map(|queued_commands| queued_commands.push(command.to_owned()))
-            .is_some()
+        queued_commands.map(|queued_commands| queued_commands.push(command.to_owned())).is_some()
     }
 }
 
@@ -65,11 +63,7 @@ mod tests {
         program.args(["-c", "sleep 1.2"]);
         let mut nodes = Nodes::with_single_process(program, Duration::from_secs(60));
         let crashed_nodes = nodes.await_crashes(&[NodeId(1)], true).await;
-        assert_eq!(
-            crashed_nodes.expect("it runs"),
-            [NodeId(1)],
-            "it was killed before"
-        );
+        assert_eq!(crashed_nodes.expect("it runs"), [NodeId(1)], "it was killed before");
     }
 
     /// Once the first node is dead, the other has nothing to write until an election, if ever.

@@ -3,9 +3,7 @@ use crate::flags::{Arguments, Command};
 use clap::Parser as _;
 
 fn parse_flags(line: &str) -> ClusterFlags {
-    let args = ["xtask", "cluster"]
-        .into_iter()
-        .chain(line.split_whitespace());
+    let args = ["xtask", "cluster"].into_iter().chain(line.split_whitespace());
     match Arguments::parse_from(args).command {
         Command::Cluster(flags) => *flags,
         _ => unreachable!("it is the cluster's"),
@@ -13,13 +11,8 @@ fn parse_flags(line: &str) -> ClusterFlags {
 }
 
 fn plan_names(line: &str) -> Vec<String> {
-    let plans = build_plans(
-        &parse_flags(line),
-        &["a", "b"],
-        &[("echo", Durability::Memory)],
-        &[],
-        7,
-    );
+    let plans =
+        build_plans(&parse_flags(line), &["a", "b"], &[("echo", Durability::Memory)], &[], 7);
     plans
         .expect("it can be run")
         .into_iter()
@@ -29,10 +22,7 @@ fn plan_names(line: &str) -> Vec<String> {
 
 #[test]
 fn repetitions_are_interleaved_and_baselines_come_last() {
-    assert_eq!(
-        plan_names("--repeat 2"),
-        ["a0", "b0", "echo0", "a1", "b1", "echo1"]
-    );
+    assert_eq!(plan_names("--repeat 2"), ["a0", "b0", "echo0", "a1", "b1", "echo1"]);
 }
 
 #[test]
@@ -41,9 +31,7 @@ fn client_counts_are_swept_and_baselines_use_the_largest() {
     let plans = |line: &str| build_plans(&parse_flags(line), &["a", "b"], &baselines, &[], 7);
     let titles = |line: &str| -> Vec<_> {
         let plans = plans(line).expect("it can be run").into_iter();
-        plans
-            .map(|plan| (plan.title(), plan.client_count))
-            .collect()
+        plans.map(|plan| (plan.title(), plan.client_count)).collect()
     };
     let expected = [
         ("a, clients: 8", 8),
@@ -58,14 +46,8 @@ fn client_counts_are_swept_and_baselines_use_the_largest() {
     assert_eq!(titles("--clients 8"), expected);
     assert_eq!(titles("--clients 8 --rate 100")[0].0, "a, 100 /s");
     for open_loop_flag in ["--rate 100", "--search 10ms"] {
-        assert!(
-            plans(&format!("--clients 8,1 {open_loop_flag}")).is_err(),
-            "{open_loop_flag}"
-        );
-        assert!(
-            plans(&format!("--clients 8 {open_loop_flag}")).is_ok(),
-            "{open_loop_flag}"
-        );
+        assert!(plans(&format!("--clients 8,1 {open_loop_flag}")).is_err(), "{open_loop_flag}");
+        assert!(plans(&format!("--clients 8 {open_loop_flag}")).is_ok(), "{open_loop_flag}");
     }
 }
 
@@ -96,20 +78,15 @@ fn node_without_durable_state_is_not_restarted() {
 
 #[test]
 fn the_default_client_timeout_grows_with_link_delay() {
-    for (line, timeout_ms) in [
-        ("", 1_000),
-        ("--link delay=300ms", 7_000),
-        ("--link delay=300ms --timeout 500", 500),
-    ] {
+    for (line, timeout_ms) in
+        [("", 1_000), ("--link delay=300ms", 7_000), ("--link delay=300ms --timeout 500", 500)]
+    {
         let plans = build_plans(&parse_flags(line), &["a"], &[], &[], 7).expect("it can be run");
         assert_eq!(plans[0].window.timeout, Duration::from_millis(timeout_ms));
         // Slack is measured when the nodes run on other machines.
         let scaled_timeout = plans[0].with_slack(Duration::from_secs(9)).window.timeout;
         let has_explicit_timeout = line.contains("--timeout");
-        assert_eq!(
-            scaled_timeout.as_secs(),
-            if has_explicit_timeout { 0 } else { 10 }
-        );
+        assert_eq!(scaled_timeout.as_secs(), if has_explicit_timeout { 0 } else { 10 });
     }
 }
 
@@ -118,10 +95,7 @@ fn election_timeout_applies_only_to_algorithms_with_elections() {
     let flags = parse_flags("--election-timeout 2s");
     let plans = |names: &[&'static str]| build_plans(&flags, names, &[], &[], 7);
     let paxos_and_raft_plans = plans(&["paxos", "raft"]).expect("raft elects");
-    let timeouts: Vec<_> = paxos_and_raft_plans
-        .iter()
-        .map(|plan| plan.election_timeout)
-        .collect();
+    let timeouts: Vec<_> = paxos_and_raft_plans.iter().map(|plan| plan.election_timeout).collect();
     assert_eq!(timeouts, [None, Some(Duration::from_secs(2))]);
     // New nodes wait for an election timeout before one becomes leader.
     let startup_timeout = |plan: &Plan| plan.startup_timeout(Duration::ZERO);
@@ -142,27 +116,15 @@ fn groups_apply_to_replicated_logs_and_not_to_baselines() {
         splittable_algorithms(&parse_flags(line), names, contract_of)
     };
     let algorithms = ["paxos", "raft"];
-    assert_eq!(
-        select_algorithms("", &algorithms).expect("one group"),
-        algorithms
-    );
-    assert_eq!(
-        select_algorithms("--groups 8", &algorithms).expect("all"),
-        ["raft"]
-    );
+    assert_eq!(select_algorithms("", &algorithms).expect("one group"), algorithms);
+    assert_eq!(select_algorithms("--groups 8", &algorithms).expect("all"), ["raft"]);
     let error = select_algorithms("--groups 8 --algorithm paxos,raft", &algorithms);
     let error = error.expect_err("paxos was asked for").to_string();
     assert!(error.contains("leave paxos out"), "{error}");
 
-    assert!(
-        select_algorithms("--shards 4", &algorithms).is_err(),
-        "neither has shards"
-    );
+    assert!(select_algorithms("--shards 4", &algorithms).is_err(), "neither has shards");
     let algorithms = ["raft", "twophase"];
-    assert_eq!(
-        select_algorithms("--shards 4", &algorithms).expect("all"),
-        ["twophase"]
-    );
+    assert_eq!(select_algorithms("--shards 4", &algorithms).expect("all"), ["twophase"]);
     assert!(select_algorithms("--shards 4 --algorithm 2pc,raft", &algorithms).is_err());
     let separate_coordinator_flags = parse_flags("--shards 4 --coordinator apart");
     assert!(build_plans(&separate_coordinator_flags, &["twophase"], &[], &[], 7).is_err());
@@ -171,10 +133,7 @@ fn groups_apply_to_replicated_logs_and_not_to_baselines() {
     let plans =
         |line| build_plans(&parse_flags(line), &["raft"], &baselines, &[], 7).expect("it is good");
     let group_plans = plans("--groups 8");
-    assert_eq!(
-        (group_plans[0].group_count, group_plans[1].group_count),
-        (8, 1)
-    );
+    assert_eq!((group_plans[0].group_count, group_plans[1].group_count), (8, 1));
     assert_eq!(group_plans[0].title(), "raft, 8 groups");
     let membership_plans = plans("--groups 8 --fault remove:2@1s");
     assert!(check_membership_faults(&membership_plans, contract_of).is_ok());
@@ -184,13 +143,7 @@ fn groups_apply_to_replicated_logs_and_not_to_baselines() {
 #[test]
 fn a_plain_run_of_five_algorithms_stays_under_two_minutes() {
     let baselines = [("echo", Durability::Memory); 3];
-    let plans = build_plans(
-        &parse_flags(""),
-        &["a", "b", "c", "d", "e"],
-        &baselines,
-        &[],
-        7,
-    );
+    let plans = build_plans(&parse_flags(""), &["a", "b", "c", "d", "e"], &baselines, &[], 7);
     let total_time: Duration = plans
         .expect("it can be run")
         .iter()
@@ -223,12 +176,8 @@ fn a_sweep_measures_every_combination_that_differs() {
     ];
     let line = "--algorithm raft:reads=lease --nodes 3,5 --payload 16,1KiB";
     assert_eq!(titles(line), expected);
-    let expected = [
-        "raft, read ratio: 0",
-        "twophase, read ratio: 0",
-        "raft, read ratio: 0.9",
-        "echo",
-    ];
+    let expected =
+        ["raft, read ratio: 0", "twophase, read ratio: 0", "raft, read ratio: 0.9", "echo"];
     assert_eq!(titles("--algorithm raft,2pc --read-ratio 0,0.9"), expected);
 }
 
@@ -236,47 +185,26 @@ fn a_sweep_measures_every_combination_that_differs() {
 fn regions_decide_the_nodes_the_sites_and_the_length_of_a_lease() {
     let plans = validated_plans("--algorithm raft,raft:reads=lease --regions aws5 --clients 7");
     let plans = plans.expect("it can be run");
-    assert_eq!(
-        (plans[0].node_count, plans[0].links.region_names().len()),
-        (5, 5)
-    );
-    assert_eq!(
-        [0, 1, 2, 3, 4].map(|site| plans[0].clients_at(site)),
-        [2, 2, 1, 1, 1]
-    );
+    assert_eq!((plans[0].node_count, plans[0].links.region_names().len()), (5, 5));
+    assert_eq!([0, 1, 2, 3, 4].map(|site| plans[0].clients_at(site)), [2, 2, 1, 1, 1]);
     assert_eq!(plans[0].election_timeout, None);
-    assert_eq!(
-        plans[1].election_timeout,
-        Some(Duration::from_millis(4 * 321))
-    );
+    assert_eq!(plans[1].election_timeout, Some(Duration::from_millis(4 * 321)));
     assert!(plans[2].sites.is_empty() && plans[2].links.is_unemulated());
     // As in earlier releases, clients have no location unless they are given one.
     let planet_plans = validated_plans("--link planet=aws5").expect("it can be run");
     assert!(planet_plans[0].sites.is_empty());
-    assert_eq!(
-        planet_plans[0].links.region_names(),
-        ["ireland", "california", "singapore"]
-    );
+    assert_eq!(planet_plans[0].links.region_names(), ["ireland", "california", "singapore"]);
 }
 
 #[test]
 fn contradictions_are_rejected_before_anything_runs() {
     for (line, expected) in [
-        (
-            "--algorithm paxos:phase2=2 --nodes 3,5",
-            "paxos:phase2=2 on 5 nodes",
-        ),
-        (
-            "--algorithm 2pc:locks=wait_die --shards 2",
-            "options cannot be",
-        ),
+        ("--algorithm paxos:phase2=2 --nodes 3,5", "paxos:phase2=2 on 5 nodes"),
+        ("--algorithm 2pc:locks=wait_die --shards 2", "options cannot be"),
         ("--proposers 1,4", "raise --nodes"),
         ("--clients-at all --clients 2", "too few for 3 sites"),
         ("--regions aws5 --nodes 7", "no place for 7 nodes"),
-        (
-            "--regions aws5 --link delay=1ms",
-            "--regions sets the delays",
-        ),
+        ("--regions aws5 --link delay=1ms", "--regions sets the delays"),
         ("--nodes 3,5 --search 10ms", "one value for nodes"),
         ("--nodes 5,3 --fault kill:4@1s", "kill:4"),
     ] {

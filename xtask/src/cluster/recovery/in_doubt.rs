@@ -58,10 +58,7 @@ impl InDoubtTracker {
     }
 
     pub(super) fn report(&self) -> InDoubt {
-        let is_resolved = self
-            .unresolved_transactions
-            .values()
-            .all(BTreeSet::is_empty);
+        let is_resolved = self.unresolved_transactions.values().all(BTreeSet::is_empty);
         let mut report = InDoubt::default();
         (report.transactions, report.locks) = (self.transactions.len() as u64, self.lock_count);
         report.ms = is_resolved.then_some(self.last_release_at.as_secs_f64() * 1000.0);
@@ -78,13 +75,9 @@ pub(super) async fn poll(
 ) {
     let started_at = Instant::now();
     loop {
-        let response = client
-            .read_at(node, body(&Operation::Audit {}), RESPONSE_TIMEOUT)
-            .await;
+        let response = client.read_at(node, body(&Operation::Audit {}), RESPONSE_TIMEOUT).await;
         if let Ok(Answer::Done(result)) = response
-            && let Ok(Outcome::Holdings {
-                prepared, locks, ..
-            }) = Outcome::decode(result)
+            && let Ok(Outcome::Holdings { prepared, locks, .. }) = Outcome::decode(result)
             && observe(&prepared.iter().map(|(id, _)| *id).collect(), locks).is_break()
         {
             return;

@@ -20,17 +20,8 @@ const SEPARATORS: [u8; 4] = *b";\t|,";
 /// The maximum number of title rows above the header.
 const TITLE_ROWS_MAX: usize = 20;
 /// Words in the heading of a column that does not hold milliseconds.
-const OTHER_UNITS: [&str; 9] = [
-    "s",
-    "sec",
-    "seconds",
-    "us",
-    "µs",
-    "usec",
-    "microseconds",
-    "ns",
-    "nanoseconds",
-];
+const OTHER_UNITS: [&str; 9] =
+    ["s", "sec", "seconds", "us", "µs", "usec", "microseconds", "ns", "nanoseconds"];
 
 /// A row that is not empty.
 struct Row {
@@ -59,9 +50,7 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Table, String> {
     let text = text::visible(&text);
     let mut blocks = markdown_blocks(&text);
     if blocks.is_empty() {
-        let tables = SEPARATORS
-            .iter()
-            .map(|separator| csv_rows(&text, *separator));
+        let tables = SEPARATORS.iter().map(|separator| csv_rows(&text, *separator));
         let aligned_pairs = Some(aligned_rows(&text)).filter(|rows| are_pairs(rows));
         blocks.extend(tables.chain(aligned_pairs).find_map(parse_block));
     }
@@ -112,10 +101,7 @@ fn markdown_blocks(text: &str) -> Vec<Block> {
             return None;
         };
         if !separator_row.contains('-')
-            || !separator_row
-                .trim()
-                .chars()
-                .all(|character| "|-: ".contains(character))
+            || !separator_row.trim().chars().all(|character| "|-: ".contains(character))
         {
             return None;
         }
@@ -137,10 +123,7 @@ fn aligned_rows(text: &str) -> Vec<Row> {
         let words = text.split_whitespace();
         let words = words.take_while(|word| !word.starts_with('#'));
         let cells = words.filter(|word| *word != "ms").map(str::to_owned);
-        Row {
-            line,
-            cells: cells.collect(),
-        }
+        Row { line, cells: cells.collect() }
     };
     (1..).zip(text.lines()).map(parse_row).collect()
 }
@@ -162,9 +145,7 @@ fn add_pairs(table: &mut Table, rows: &[Row]) -> Result<(), String> {
     if let Some(heading) = titles.last().and_then(|row| row.cells.get(2)) {
         let mut words = heading.split(|character: char| !character.is_alphabetic());
         if words.any(|word| OTHER_UNITS.contains(&word.to_lowercase().as_str())) {
-            return Err(format!(
-                "`{heading}` is not in milliseconds; convert the times"
-            ));
+            return Err(format!("`{heading}` is not in milliseconds; convert the times"));
         }
     }
     for Row { line, cells } in body {
@@ -190,12 +171,7 @@ fn add_pairs(table: &mut Table, rows: &[Row]) -> Result<(), String> {
 fn add_cell(table: &mut Table, line: u64, from: usize, to: usize, text: &str) {
     if !is_blank(text) {
         let text = text.to_owned();
-        table.cells.push(Cell {
-            line,
-            from,
-            to,
-            text,
-        });
+        table.cells.push(Cell { line, from, to, text });
     }
 }
 
@@ -215,10 +191,7 @@ fn add_columns(table: &mut Table, names: &[String]) -> Result<(), String> {
 /// The rows of a text that are not empty.
 fn csv_rows(text: &str, separator: u8) -> Vec<Row> {
     let mut reader = csv::ReaderBuilder::new();
-    reader
-        .delimiter(separator)
-        .has_headers(false)
-        .flexible(true);
+    reader.delimiter(separator).has_headers(false).flexible(true);
     let mut rows = Vec::new();
     // Reading cannot fail: the input is valid UTF-8 in memory, and rows may differ in length.
     for record in reader.from_reader(text.as_bytes()).records().flatten() {
@@ -247,9 +220,7 @@ fn csv_rows(text: &str, separator: u8) -> Vec<Row> {
 fn split_header(mut rows: Vec<Row>) -> Option<(Vec<String>, Vec<Row>)> {
     let candidates = rows.iter().enumerate().take(TITLE_ROWS_MAX + 1);
     let mut pairs = candidates.flat_map(|(index, header_row)| {
-        rows[index + 1..]
-            .iter()
-            .map(move |body_row| (index, header_row, body_row))
+        rows[index + 1..].iter().map(move |body_row| (index, header_row, body_row))
     });
     let (header_index, label_column, names) = pairs.find_map(|(index, header_row, body_row)| {
         let label_column = body_row.cells.iter().position(|cell| !cell.is_empty())?;
@@ -257,9 +228,7 @@ fn split_header(mut rows: Vec<Row>) -> Option<(Vec<String>, Vec<Row>)> {
         // R omits the corner cell.
         let lacks_corner =
             header_row.cells[0] == *label && body_row.cells.len() == header_row.cells.len() + 1;
-        let names = header_row
-            .cells
-            .get(if lacks_corner { 0 } else { label_column + 1 }..)?;
+        let names = header_row.cells.get(if lacks_corner { 0 } else { label_column + 1 }..)?;
         // A symmetric matrix without names would match too, with its times as the names.
         let is_data = is_number(&header_row.cells[label_column]);
         let is_header =
@@ -281,10 +250,7 @@ fn add_matrix(table: &mut Table, names: &[String], body: &[Row]) -> Result<(), S
         let Some((label, values)) = row.split_first().filter(|(_, rest)| !rest.is_empty()) else {
             continue;
         };
-        if values
-            .iter()
-            .all(|unit| unit.trim_matches(['(', ')', '[', ']']) == "ms")
-        {
+        if values.iter().all(|unit| unit.trim_matches(['(', ')', '[', ']']) == "ms") {
             continue;
         }
         if label.is_empty() {

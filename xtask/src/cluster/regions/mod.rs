@@ -51,10 +51,7 @@ impl Regions {
 
 /// Finds a name from the command line, where `eastus2` may stand for `East US 2`.
 fn find(names: &[String], name: &str) -> Option<usize> {
-    let normalize = |name: &str| {
-        name.to_lowercase()
-            .replace(|c: char| !c.is_alphanumeric(), "")
-    };
+    let normalize = |name: &str| name.to_lowercase().replace(|c: char| !c.is_alphanumeric(), "");
     position_ignoring_case(names, name).or_else(|| {
         let mut matches =
             (0..names.len()).filter(|index| normalize(&names[*index]) == normalize(name));
@@ -64,7 +61,5 @@ fn find(names: &[String], name: &str) -> Option<usize> {
 
 fn position_ignoring_case(names: &[String], name: &str) -> Option<usize> {
     let name = name.to_lowercase();
-    names
-        .iter()
-        .position(|candidate| candidate.to_lowercase() == name)
+    names.iter().position(|candidate| candidate.to_lowercase() == name)
 }

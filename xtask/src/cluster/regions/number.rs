@@ -12,10 +12,7 @@ pub(super) fn is_blank(cell: &str) -> bool {
 
 /// Whether a cell holds a number rather than a name.
 pub(super) fn is_number(cell: &str) -> bool {
-    strip_unit_and_spacing(cell)
-        .replace(',', ".")
-        .parse::<f64>()
-        .is_ok()
+    strip_unit_and_spacing(cell).replace(',', ".").parse::<f64>().is_ok()
 }
 
 /// A cell without its unit, and without spaces and apostrophes between thousands.
@@ -56,8 +53,6 @@ pub(super) fn parse_milliseconds<'a>(
     }
     match number.replace(',', ".").parse() {
         Ok(ms) if (0.0..=ROUND_TRIP_MAX_MS).contains(&ms) => Ok(ms),
-        _ => Err(format!(
-            "is not a number of milliseconds between 0 and {ROUND_TRIP_MAX_MS}"
-        )),
+        _ => Err(format!("is not a number of milliseconds between 0 and {ROUND_TRIP_MAX_MS}")),
     }
 }

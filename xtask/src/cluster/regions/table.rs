@@ -97,9 +97,7 @@ impl Table {
     ) -> Result<Self, String> {
         self.node_regions = match (node_region_list, self.row_without_column) {
             (Some(node_region_list), _) => {
-                let regions = node_region_list
-                    .split(',')
-                    .map(|name| self.find("--nodes-at", name));
+                let regions = node_region_list.split(',').map(|name| self.find("--nodes-at", name));
                 regions.collect::<Result<_, _>>()?
             }
             // A misspelled row would otherwise become one more node.
@@ -199,10 +197,8 @@ impl Table {
     /// A zero means either the same location or "not measured". Returns a warning for the former,
     /// and an error if a third region is at different distances from the two.
     fn check_zero_round_trip(&self, a: usize, b: usize) -> Result<String, String> {
-        let message = format!(
-            "the round-trip time between {} and {} is 0 ms",
-            self.names[a], self.names[b]
-        );
+        let message =
+            format!("the round-trip time between {} and {} is 0 ms", self.names[a], self.names[b]);
         for third in (0..self.names.len()).filter(|third| ![a, b].contains(third)) {
             if let (Ok(a_to_third_ms), Ok(b_to_third_ms)) =
                 (self.round_trip_ms(a, third), self.round_trip_ms(b, third))
@@ -251,9 +247,7 @@ impl Table {
             let ms = parse_milliseconds(&cell.text, all_cells).map_err(cell_error)?;
             let (line, first_ms) = *first_value.get_or_insert((cell.line, ms));
             if first_ms != ms {
-                return Err(cell_error(format!(
-                    "contradicts line {line}; keep one of them"
-                )));
+                return Err(cell_error(format!("contradicts line {line}; keep one of them")));
             }
         }
         Ok(first_value.map(|(_, ms)| ms))

@@ -42,10 +42,7 @@ fn common_file_formats_give_the_same_matrix() {
         PLAIN_MATRIX.replace("190.5", "\"190,5\""),
         PLAIN_MATRIX.replace("220", "220 ms").replace(',', " , "),
         PLAIN_MATRIX.replace('\n', ",,\n"),
-        PLAIN_MATRIX
-            .lines()
-            .map(|line| format!(",{line}\n"))
-            .collect(),
+        PLAIN_MATRIX.lines().map(|line| format!(",{line}\n")).collect(),
         PLAIN_MATRIX[1..].to_owned(),
         PLAIN_MATRIX.replacen('\n', "\n,(ms),(ms),(ms)\n", 1),
         format!("{header}Paris,-,190.5,220\nSão Paulo,,-,260\n"),
@@ -76,22 +73,10 @@ fn three_decimals_are_a_fraction_only_if_another_cell_shows_it() {
     let first_round_trip =
         |text: &str| parse(text.as_bytes()).map(|regions| regions.round_trip(0, 1));
     let error = first_round_trip(";a;b\na;0;1.234\n").expect_err("it may be 1234 ms");
-    assert!(
-        error.contains("`1.234` is ambiguous; write 1234"),
-        "{error}"
-    );
-    assert_eq!(
-        first_round_trip(";a;b\na;0.4;1.234\n"),
-        Ok(Duration::from_micros(1_234))
-    );
-    assert_eq!(
-        first_round_trip(";a;b\na;0;70,125\n"),
-        Ok(Duration::from_micros(70_125))
-    );
-    assert_eq!(
-        first_round_trip(";a;b\na;0;1.234,5\n"),
-        Ok(Duration::from_micros(1_234_500))
-    );
+    assert!(error.contains("`1.234` is ambiguous; write 1234"), "{error}");
+    assert_eq!(first_round_trip(";a;b\na;0.4;1.234\n"), Ok(Duration::from_micros(1_234)));
+    assert_eq!(first_round_trip(";a;b\na;0;70,125\n"), Ok(Duration::from_micros(70_125)));
+    assert_eq!(first_round_trip(";a;b\na;0;1.234,5\n"), Ok(Duration::from_micros(1_234_500)));
 }
 
 #[test]
@@ -99,52 +84,19 @@ fn a_file_that_cannot_be_used_is_rejected_with_its_cause() {
     for (text, expected) in [
         (String::new(), "found no matrix"),
         ("a,b,c\n0,7,8\n7,0,9\n8,9,0\n".to_owned(), "found no matrix"),
-        (
-            PLAIN_MATRIX.replace("\nParis", "\nPari"),
-            "line 2: `Pari` is not one of",
-        ),
-        (
-            PLAIN_MATRIX.replace('.', ","),
-            "line 2: 4 values for 3 regions",
-        ),
-        (
-            PLAIN_MATRIX.replace("\nTokyo", "\n\nTokio"),
-            "line 5: `Tokio` is not one of",
-        ),
-        (
-            PLAIN_MATRIX.replace("260", ""),
-            "between São Paulo and Tokyo is missing",
-        ),
-        (
-            PLAIN_MATRIX.replacen("220", "22", 1),
-            "Paris to Tokyo is 22 ms, but",
-        ),
-        (
-            PLAIN_MATRIX.replace("220", "0.2s"),
-            "line 2, Paris to Tokyo: `0.2s` is not",
-        ),
-        (
-            PLAIN_MATRIX.replace("220", "-220"),
-            "`-220` is not a number",
-        ),
+        (PLAIN_MATRIX.replace("\nParis", "\nPari"), "line 2: `Pari` is not one of"),
+        (PLAIN_MATRIX.replace('.', ","), "line 2: 4 values for 3 regions"),
+        (PLAIN_MATRIX.replace("\nTokyo", "\n\nTokio"), "line 5: `Tokio` is not one of"),
+        (PLAIN_MATRIX.replace("260", ""), "between São Paulo and Tokyo is missing"),
+        (PLAIN_MATRIX.replacen("220", "22", 1), "Paris to Tokyo is 22 ms, but"),
+        (PLAIN_MATRIX.replace("220", "0.2s"), "line 2, Paris to Tokyo: `0.2s` is not"),
+        (PLAIN_MATRIX.replace("220", "-220"), "`-220` is not a number"),
         (PLAIN_MATRIX.replace("220", "NaN"), "`NaN` is not a number"),
-        (
-            PLAIN_MATRIX.replace("Tokyo", "paris"),
-            "names `paris` twice",
-        ),
-        (
-            format!("{PLAIN_MATRIX}Paris,0,1,2\n"),
-            "line 5: `Paris` has a row already",
-        ),
-        (
-            format!("a,b,rtt_us\n{PAIRS}"),
-            "`rtt_us` is not in milliseconds",
-        ),
+        (PLAIN_MATRIX.replace("Tokyo", "paris"), "names `paris` twice"),
+        (format!("{PLAIN_MATRIX}Paris,0,1,2\n"), "line 5: `Paris` has a row already"),
+        (format!("a,b,rtt_us\n{PAIRS}"), "`rtt_us` is not in milliseconds"),
         (PAIRS.replace('\n', ",300\n"), "line 1: 4 cells instead of"),
-        (
-            format!("{PAIRS}Paris,Tokyo,300\n"),
-            "`300` contradicts line 2",
-        ),
+        (format!("{PAIRS}Paris,Tokyo,300\n"), "`300` contradicts line 2"),
         ("PK\u{3}\u{4}".to_owned(), "save the sheet as CSV"),
     ] {
         let error = parse(text.as_bytes()).expect_err(&text);
@@ -169,27 +121,19 @@ fn only_the_cells_of_selected_regions_must_be_valid() {
                  Island,70,80,90,15\nSouth,30,40,,0\n";
     let (regions, warnings) =
         select(text, Some("eastus2, north,North"), Some("1,island")).expect("they are complete");
-    assert_eq!(
-        regions.names(),
-        ["East US 2", "North", "North (node 3)", "Island"]
-    );
+    assert_eq!(regions.names(), ["East US 2", "North", "North (node 3)", "Island"]);
     let round_trips_ms =
         [(0, 1), (1, 2), (3, 0), (2, 3)].map(|(a, b)| regions.round_trip(a, b).as_millis());
     assert_eq!((round_trips_ms, warnings.len()), ([21, 2, 80, 70], 0));
 
     let table = file::parse(text).and_then(|table| table.place_nodes(None, true));
-    let (first_regions, _) = table
-        .and_then(|table| table.select_with_warnings(3, None))
-        .expect("they are complete");
+    let (first_regions, _) =
+        table.and_then(|table| table.select_with_warnings(3, None)).expect("they are complete");
     assert_eq!(first_regions.names(), ["North", "East US 2", "South"]);
 
     for (nodes_at, clients_at, expected) in [
         ("north,new", None, "`timeout` is not a number"),
-        (
-            "eastus2",
-            Some("new"),
-            "between New and East US 2 is missing",
-        ),
+        ("eastus2", Some("new"), "between New and East US 2 is missing"),
         ("nrth", None, "did you mean north?"),
         ("north", Some("iland"), "did you mean island?"),
     ] {

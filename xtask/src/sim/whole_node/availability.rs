@@ -16,14 +16,7 @@ use consensus_core::{
 /// Faults that take one machine out without disturbing the others.
 fn outage_faults(cluster: &Cluster, node: NodeId) -> [Fault; 5] {
     let target = Target::Node(cluster.config(node).machine);
-    [
-        Fault::Kill,
-        Fault::Lost,
-        Fault::Pause,
-        Fault::Isolate,
-        Fault::Mute,
-    ]
-    .map(|fault| fault(target))
+    [Fault::Kill, Fault::Lost, Fault::Pause, Fault::Isolate, Fault::Mute].map(|fault| fault(target))
 }
 
 /// Takes one node out, usually the leader. The others must serve before it returns. With shards,
@@ -40,41 +33,26 @@ pub(super) async fn check_majority_serves(
         return Ok(());
     }
     if cluster.shards.is_none() {
-        let leader = nodes
-            .iter()
-            .find(|node| Some(cluster.config(**node).machine) == world.leader());
-        nodes = vec![
-            *leader
-                .filter(|_| !cluster.one_in(4))
-                .unwrap_or(&cluster.pick(&nodes)),
-        ];
+        let leader =
+            nodes.iter().find(|node| Some(cluster.config(**node).machine) == world.leader());
+        nodes = vec![*leader.filter(|_| !cluster.one_in(4)).unwrap_or(&cluster.pick(&nodes))];
     }
     for node in nodes {
         let faults = outage_faults(cluster, node);
-        let faults: Vec<_> = faults
-            .iter()
-            .filter(|fault| settings.allows(fault.kind()))
-            .collect();
+        let faults: Vec<_> = faults.iter().filter(|fault| settings.allows(fault.kind())).collect();
         if faults.is_empty() {
             return Ok(());
         }
         let fault = cluster.pick(&faults);
         world.inject(fault);
         let write_and_read = async {
-            for group in cluster
-                .groups()
-                .into_iter()
-                .filter(|_| cluster.shards.is_none())
-            {
+            for group in cluster.groups().into_iter().filter(|_| cluster.shards.is_none()) {
                 call_with_retries(cluster, group, kv::put(b"m", b"1")).await?;
             }
             clients::read_final_state(cluster, history).await
         };
         write_and_read.await.map_err(|liveness_violation| {
-            violation(
-                PROPERTY,
-                format!("under {fault}: {}", liveness_violation.detail),
-            )
+            violation(PROPERTY, format!("under {fault}: {}", liveness_violation.detail))
         })?;
         cluster.count_check(PROPERTY, 1);
         world.heal();
@@ -102,12 +80,9 @@ pub(super) async fn check_new_writes_survive(cluster: &Cluster) -> Result<(), Vi
     }
     world.heal();
     for group in cluster.groups() {
-        let read_result = call_with_retries(
-            cluster,
-            group,
-            kv::encode(&kv::Operation::Get { key: "r".into() }),
-        )
-        .await?;
+        let read_result =
+            call_with_retries(cluster, group, kv::encode(&kv::Operation::Get { key: "r".into() }))
+                .await?;
         match kv::Outcome::decode(read_result) {
             Ok(kv::Outcome::Value { value, .. }) if value == written_value => {
                 cluster.count_check(PROPERTY, 1)

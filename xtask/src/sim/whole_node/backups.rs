@@ -43,10 +43,8 @@ impl BackupCommand {
         options.bytes_per_second = cluster.pick(&[64 << 10, options.bytes_per_second]);
         // The cluster's directory lists the initial members forever.
         let initial_members = cluster.initial_members.iter();
-        options.nodes_down_max = down_node_count
-            + initial_members
-                .filter(|node| !members.contains(node))
-                .count();
+        options.nodes_down_max =
+            down_node_count + initial_members.filter(|node| !members.contains(node)).count();
         let is_one_group = cluster.hosted_groups.is_none() || cluster.one_in(4);
         Self {
             path: cluster.world.root().join(file_name),
@@ -108,24 +106,15 @@ pub(super) async fn take_with_source_crash(
     let kill_source = async {
         let source = source_rx.recv().await?;
         let machine = cluster.config(source).machine;
-        cluster
-            .world
-            .record_fault(&Fault::Kill(Target::Node(machine)));
+        cluster.world.record_fault(&Fault::Kill(Target::Node(machine)));
         cluster.world.crash(machine).await;
         Some(machine)
     };
     let started_at = history.now(cluster);
-    let (result, killed_machine) = join(
-        timeout(LIVENESS_TIMEOUT, command.run(&operator, on_progress)),
-        kill_source,
-    )
-    .await;
-    let timeout_violation = |_| {
-        violation(
-            PROPERTY,
-            format!("no backup in {LIVENESS_TIMEOUT:?} without its source"),
-        )
-    };
+    let (result, killed_machine) =
+        join(timeout(LIVENESS_TIMEOUT, command.run(&operator, on_progress)), kill_source).await;
+    let timeout_violation =
+        |_| violation(PROPERTY, format!("no backup in {LIVENESS_TIMEOUT:?} without its source"));
     let file = result.map_err(timeout_violation)?;
     let file = file.map_err(|error| violation(PROPERTY, explain(&error)))?;
     let machine =

@@ -17,15 +17,12 @@ pub(super) fn change_permanent_setting<A: Runnable>(
     let data_dir = cluster.dir.data(settings.node);
     let log = wal::inspect(&data_dir).ok()?;
     // The last records before a crash may be lost, and a restored log has had no start.
-    let has_records = log
-        .segments
-        .iter()
-        .any(|segment| segment.sealed && !segment.records.is_empty());
+    let has_records =
+        log.segments.iter().any(|segment| segment.sealed && !segment.records.is_empty());
     // A restore stores only the application.
     let stored_settings = std::fs::read(data_dir.join("settings")).ok()?;
-    let has_started = stored_settings
-        .windows(setting_name.len())
-        .any(|bytes| bytes == setting_name.as_bytes());
+    let has_started =
+        stored_settings.windows(setting_name.len()).any(|bytes| bytes == setting_name.as_bytes());
     let is_mistake = cluster.hosted_groups.is_none()
         && has_records
         && has_started

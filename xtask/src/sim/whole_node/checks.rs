@@ -33,9 +33,7 @@ pub(super) async fn check_convergence(cluster: &Cluster) -> Result<(), Violation
                 node_views.push(applied_and_voters(&operator.group(group), *node).await);
             }
             let equals_first = |view| view == &node_views[0];
-            if node_views[0]
-                .as_ref()
-                .is_ok_and(|(_, voters)| *voters == members)
+            if node_views[0].as_ref().is_ok_and(|(_, voters)| *voters == members)
                 && node_views.iter().all(equals_first)
             {
                 break;
@@ -86,11 +84,7 @@ async fn check_checksums(cluster: &Cluster, group_client: &Client) -> Result<(),
         if !report.diverged().is_empty() {
             cluster.report_violation(PROPERTY, format!("{report:?}"));
         }
-        report
-            .unknown()
-            .is_empty()
-            .then_some(())
-            .ok_or_else(|| format!("{report:?}"))
+        report.unknown().is_empty().then_some(()).ok_or_else(|| format!("{report:?}"))
     };
     eventually(cluster, PROPERTY, check).await
 }
@@ -102,16 +96,13 @@ async fn check_leader_task(
     group: GroupId,
 ) -> Result<(), Violation> {
     let check = async || {
-        let status = operator
-            .group(group)
-            .status(cluster.members()[0], STATUS_TIMEOUT)
-            .await;
+        let status = operator.group(group).status(cluster.members()[0], STATUS_TIMEOUT).await;
         let leader = status.map_err(|error| error.to_string())?.leader();
         match &cluster.replicas.leader_task_nodes(group)[..] {
             [node] if Some(*node) == leader => Ok(()),
-            nodes => Err(format!(
-                "group {group}: {leader:?} leads, and the task runs on {nodes:?}"
-            )),
+            nodes => {
+                Err(format!("group {group}: {leader:?} leads, and the task runs on {nodes:?}"))
+            }
         }
     };
     eventually(cluster, "leader_task_follows_leader", check).await
@@ -122,10 +113,8 @@ async fn applied_and_voters(
     group_client: &Client,
     node: NodeId,
 ) -> Result<(u64, Vec<NodeId>), String> {
-    let status = group_client
-        .status(node, STATUS_TIMEOUT)
-        .await
-        .map_err(|error| error.to_string())?;
+    let status =
+        group_client.status(node, STATUS_TIMEOUT).await.map_err(|error| error.to_string())?;
     let voters = status.members().ok_or("no members")?.voters.iter();
     let mut voters: Vec<_> = voters.map(|voter| NodeId(voter.node)).collect();
     voters.sort_unstable();
@@ -155,10 +144,7 @@ pub(super) async fn check_restore(
                     )
                     .map_err(|error| to_violation(&error))
             })?;
-            (
-                restored_cluster,
-                vec![(*group, Some(file.manifest().index.0))],
-            )
+            (restored_cluster, vec![(*group, Some(file.manifest().index.0))])
         }
         BackupFile::Groups(file) => {
             // As `consensus-node restore` does, take the groups from the file itself.
@@ -195,14 +181,8 @@ pub(super) async fn check_restore(
             (empty_cluster, vec![(GroupId(0), None)])
         }
     };
-    check_successor(
-        &restored_cluster,
-        history,
-        &origins,
-        &|| backup.interval,
-        "backup_restores",
-    )
-    .await
+    check_successor(&restored_cluster, history, &origins, &|| backup.interval, "backup_restores")
+        .await
 }
 
 /// Adds the contents of `successor` to the history as reads during `interval`, checks the history
@@ -234,9 +214,7 @@ pub(super) async fn check_successor(
         if successor.has_faults && successor.one_in(3) {
             super::availability::check_new_writes_survive(successor).await?;
         }
-        check_convergence(successor)
-            .await
-            .map_err(relabel_violation)?;
+        check_convergence(successor).await.map_err(relabel_violation)?;
     }
     successor.count_check(property, 1);
     successor.stop().await;
@@ -246,11 +224,7 @@ pub(super) async fn check_successor(
 fn with_position(result: Bytes, position: Option<u64>) -> Bytes {
     match (position, kv::Outcome::decode(result.clone())) {
         (Some(position), Ok(kv::Outcome::Value { version, value, .. })) => {
-            kv::encode(&kv::Outcome::Value {
-                position,
-                version,
-                value,
-            })
+            kv::encode(&kv::Outcome::Value { position, version, value })
         }
         _ => result,
     }

@@ -102,19 +102,12 @@ pub(super) async fn run(
     let client_count = cluster.random(2..=6);
     let (shared_client, mut tasks) = (cluster.client()?, Vec::new());
     for id in 0..client_count as u32 {
-        let client = if cluster.one_in(2) {
-            shared_client.clone()
-        } else {
-            cluster.client()?
-        };
+        let client = if cluster.one_in(2) { shared_client.clone() } else { cluster.client()? };
         if cluster.one_in(3) {
             for (node, address) in cluster.addresses() {
                 let host_and_port =
                     format!("node-{}:{}", cluster.config(node).machine, address.port());
-                client.set_host(
-                    node,
-                    host_and_port.parse::<HostAddress>().map_err(setup_failed)?,
-                );
+                client.set_host(node, host_and_port.parse::<HostAddress>().map_err(setup_failed)?);
             }
         }
         let group = cluster.pick(&cluster.groups());
@@ -133,12 +126,9 @@ pub(super) async fn run(
         join_all(tasks).await;
         Ok(())
     };
-    try_join(
-        join_clients,
-        super::large_values::write(cluster, &shared_client, end_time),
-    )
-    .await
-    .map(drop)
+    try_join(join_clients, super::large_values::write(cluster, &shared_client, end_time))
+        .await
+        .map(drop)
 }
 
 struct SimulatedClient {
@@ -155,9 +145,7 @@ impl SimulatedClient {
         let (cluster, history) = (&self.cluster, &self.history);
         let mut rng = Chance::new(cluster.random(0..=u64::MAX), 0);
         let mut options = SessionOptions::new(Duration::from_millis(200 << rng.below(5)));
-        options.attempt = rng
-            .pick(&[None, None, Some(Duration::from_millis(50))])
-            .flatten();
+        options.attempt = rng.pick(&[None, None, Some(Duration::from_millis(50))]).flatten();
         let mut current_session: Option<Session> = None;
         while cluster.world.elapsed() < end_time {
             // Sometimes long enough for an idle group to quiesce.
@@ -177,9 +165,7 @@ impl SimulatedClient {
                 current_session = self.client.session_with(options).await.ok();
                 continue;
             };
-            let body = history
-                .workload(self.group)
-                .next(self.id, history.now(cluster), &mut rng);
+            let body = history.workload(self.group).next(self.id, history.now(cluster), &mut rng);
             let started_at = cluster.world.elapsed();
             let result = self.call(session, body, &mut rng).await;
             let elapsed = cluster.world.elapsed() - started_at;
@@ -190,10 +176,9 @@ impl SimulatedClient {
                     Answer::Done(result)
                 }
                 Err(error) => {
-                    cluster.world.note(format_args!(
-                        "client {} after {elapsed:?}: {error}",
-                        self.id
-                    ));
+                    cluster
+                        .world
+                        .note(format_args!("client {} after {elapsed:?}: {error}", self.id));
                     if matches!(error, SessionError::Refused(Refusal::SessionExpired)) {
                         current_session = None;
                     }
@@ -205,9 +190,7 @@ impl SimulatedClient {
                     }
                 }
             };
-            history
-                .workload(self.group)
-                .answered(self.id, history.now(cluster), &response);
+            history.workload(self.group).answered(self.id, history.now(cluster), &response);
         }
     }
 
@@ -240,9 +223,7 @@ impl SimulatedClient {
             }
             1 => {
                 let time_limit = Duration::from_millis(rng.within(1..=10));
-                timeout(time_limit, call)
-                    .await
-                    .unwrap_or(Err(SessionError::Unknown))
+                timeout(time_limit, call).await.unwrap_or(Err(SessionError::Unknown))
             }
             _ => call.await,
         };
@@ -273,12 +254,7 @@ pub(super) async fn read_final_state(
                 let is_final = |response: &Answer| history.workload(group).is_done(response);
                 let result =
                     read_with_retries(&client.group(group), *node, &read, &is_final).await?;
-                history.add_read(
-                    group,
-                    (started_at, history.now(cluster)),
-                    read.clone(),
-                    result,
-                );
+                history.add_read(group, (started_at, history.now(cluster)), read.clone(), result);
                 cluster.count_check("liveness", 1);
             }
         }
@@ -310,9 +286,7 @@ pub(super) async fn read_with_retries(
                 }
                 None => {
                     let call = async { client.session(time_limit).await?.call(read.clone()).await };
-                    call.await
-                        .map(Answer::Done)
-                        .map_err(|error| error.to_string())
+                    call.await.map(Answer::Done).map_err(|error| error.to_string())
                 }
             };
             if let Ok(response @ Answer::Done(result)) = &response

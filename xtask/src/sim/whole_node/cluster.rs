@@ -129,13 +129,8 @@ impl Cluster {
         }
         if self.one_in(5) {
             self.record_situation("limited bandwidth");
-            let min_bandwidth = if self.has_huge_values {
-                2 << 20
-            } else {
-                128 << 10
-            };
-            self.world
-                .set_bandwidth(NonZeroU64::new(min_bandwidth << self.random(0..=3)));
+            let min_bandwidth = if self.has_huge_values { 2 << 20 } else { 128 << 10 };
+            self.world.set_bandwidth(NonZeroU64::new(min_bandwidth << self.random(0..=3)));
         }
         Ok(())
     }
@@ -223,14 +218,7 @@ impl Cluster {
             let machine = machine_id(generation, *node);
             let address = cluster.world.address(machine);
             let joins = Joins::Founds;
-            cluster.install(
-                *node,
-                NodeConfig {
-                    machine,
-                    address,
-                    joins,
-                },
-            );
+            cluster.install(*node, NodeConfig { machine, address, joins });
         }
         cluster
     }
@@ -243,9 +231,7 @@ impl Cluster {
         self.world.install(config.machine, async move |process| {
             match cluster.launcher.serve(&cluster, node, process).await {
                 Err(error) if cluster.bad_disk_node.get() == Some(node) => {
-                    cluster
-                        .world
-                        .note(format_args!("the disk is rejected: {}", explain(&*error)));
+                    cluster.world.note(format_args!("the disk is rejected: {}", explain(&*error)));
                     Ok(())
                 }
                 result => result,
@@ -274,16 +260,11 @@ impl Cluster {
 
     pub(super) fn addresses(&self) -> BTreeMap<NodeId, SocketAddr> {
         let nodes = self.nodes.borrow();
-        nodes
-            .iter()
-            .map(|(node, config)| (*node, config.address))
-            .collect()
+        nodes.iter().map(|(node, config)| (*node, config.address)).collect()
     }
 
     pub(super) fn groups(&self) -> Vec<GroupId> {
-        (0..self.hosted_groups.unwrap_or(1).into())
-            .map(GroupId)
-            .collect()
+        (0..self.hosted_groups.unwrap_or(1).into()).map(GroupId).collect()
     }
 
     /// Whether the nodes keep replicated logs, which can be backed up and readmit a node.
@@ -309,15 +290,11 @@ impl Cluster {
     }
 
     pub(super) fn client(&self) -> Result<Client, Violation> {
-        self.dir_with_current_contacts()
-            .client()
-            .map_err(setup_failed)
+        self.dir_with_current_contacts().client().map_err(setup_failed)
     }
 
     pub(super) fn operator(&self) -> Result<Client, Violation> {
-        self.dir_with_current_contacts()
-            .operator()
-            .map_err(setup_failed)
+        self.dir_with_current_contacts().operator().map_err(setup_failed)
     }
 
     pub(super) fn dir_with_current_contacts(&self) -> ClusterDir {
@@ -339,32 +316,19 @@ impl Cluster {
     }
 
     pub(super) fn count_check(&self, property: &'static str, count: u64) {
-        *self
-            .run_stats
-            .borrow_mut()
-            .checks
-            .entry(property)
-            .or_default() += count;
+        *self.run_stats.borrow_mut().checks.entry(property).or_default() += count;
     }
 
     /// Fails the run at its end. For checks that run on a node.
     pub(super) fn report_violation(&self, property: &'static str, detail: String) {
-        self.world
-            .note(format_args!("{property} is violated: {detail}"));
+        self.world.note(format_args!("{property} is violated: {detail}"));
         let mut run_stats = self.run_stats.borrow_mut();
-        run_stats
-            .violation
-            .get_or_insert(violation(property, detail));
+        run_stats.violation.get_or_insert(violation(property, detail));
     }
 
     pub(super) fn count_procedure(&self, name: &'static str) {
         self.world.note(format_args!("operator: {name} is done"));
-        *self
-            .run_stats
-            .borrow_mut()
-            .procedures
-            .entry(name)
-            .or_default() += 1;
+        *self.run_stats.borrow_mut().procedures.entry(name).or_default() += 1;
     }
 }
 

@@ -65,10 +65,7 @@ impl Cluster {
         let addresses = self.addresses();
         for peer in &self.initial_members {
             // A removed initial member stays in the file.
-            let address = addresses
-                .get(peer)
-                .copied()
-                .unwrap_or(self.world.address(*peer));
+            let address = addresses.get(peer).copied().unwrap_or(self.world.address(*peer));
             let _ = write!(text, "[[peer]]\nnode = {peer}\naddress = \"{address}\"\n");
         }
         fs::write(self.config_file(node), text).expect("the run's directory is writable");

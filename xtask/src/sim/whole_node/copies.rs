@@ -62,10 +62,7 @@ async fn start_old_copy(
     witness: NodeId,
 ) -> Result<(), Violation> {
     let (world, copy_dir) = (&cluster.world, old_copy_path(cluster, node));
-    match (
-        wal::inspect(&copy_dir),
-        wal::inspect(&cluster.dir.data(node)),
-    ) {
+    match (wal::inspect(&copy_dir), wal::inspect(&cluster.dir.data(node))) {
         (Ok(old_log), Ok(current_log)) if is_older(&old_log, &current_log) => {}
         _ => return Ok(()),
     }
@@ -109,10 +106,7 @@ async fn expect_stop(
     property: &'static str,
 ) -> Result<(), Violation> {
     let world = &cluster.world;
-    world.note(format_args!(
-        "operator: starts node {node} on {}",
-        copy_dir.display()
-    ));
+    world.note(format_args!("operator: starts node {node} on {}", copy_dir.display()));
     let (shared_cluster, durability) = (Rc::clone(cluster), Durability::fsync(copy_dir));
     world.install(COPY_MACHINE, async move |_| {
         let mut settings = shared_cluster.dir.host_settings(node)?;
@@ -144,9 +138,8 @@ fn is_older(old_log: &Inspection, current_log: &Inspection) -> bool {
         ranges.map(|(group, range)| (*group, range.last)).collect()
     };
     let current_lsns = last_lsns(current_log);
-    let lacks_record = last_lsns(old_log)
-        .iter()
-        .any(|(group, last_lsn)| current_lsns.get(group) > Some(last_lsn));
+    let lacks_record =
+        last_lsns(old_log).iter().any(|(group, last_lsn)| current_lsns.get(group) > Some(last_lsn));
     old_log.disk == current_log.disk
         && old_log.problem.is_none()
         && (old_log.boot < current_log.boot || lacks_record)

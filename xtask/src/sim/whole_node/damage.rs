@@ -43,15 +43,10 @@ pub(super) fn corrupt_file(cluster: &Cluster, data_dir: &Path) -> io::Result<()>
     let mut bytes = fs::read(file)?;
     let last_nonzero_offset = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
     let offset = cluster.random(0..=last_nonzero_offset as u64) as usize;
-    let has_frames = is_segment(file)
-        || file
-            .extension()
-            .is_some_and(|extension| extension == "snapshot");
-    let note_damage = |description| {
-        cluster
-            .world
-            .note(format_args!("{} is {description}", file.display()))
-    };
+    let has_frames =
+        is_segment(file) || file.extension().is_some_and(|extension| extension == "snapshot");
+    let note_damage =
+        |description| cluster.world.note(format_args!("{} is {description}", file.display()));
     match cluster.random(0..=4) {
         0 if has_frames => {
             note_damage("deleted");
@@ -78,10 +73,7 @@ fn is_segment(file: &Path) -> bool {
 fn flip_bit(cluster: &Cluster, file: &Path, offset: usize) -> io::Result<()> {
     let mut bytes = fs::read(file)?;
     bytes[offset] ^= 1 << cluster.random(0..=7);
-    cluster.world.note(format_args!(
-        "byte {offset} of {} is damaged",
-        file.display()
-    ));
+    cluster.world.note(format_args!("byte {offset} of {} is damaged", file.display()));
     fs::write(file, bytes)
 }
 

@@ -56,17 +56,11 @@ impl Resource for Connection {
                 if let Some(work) = database.prepared.remove(&transaction) {
                     *database.commit_counts.entry(work).or_default() += 1;
                 }
-                Request::Done {
-                    transaction,
-                    kept: kept_by_resource,
-                }
+                Request::Done { transaction, kept: kept_by_resource }
             }
             Event::Abort { transaction } => {
                 database.prepared.remove(&transaction);
-                Request::Done {
-                    transaction,
-                    kept: kept_by_resource,
-                }
+                Request::Done { transaction, kept: kept_by_resource }
             }
             _ => return,
         });
@@ -124,17 +118,12 @@ pub(super) async fn run_clients(
     let run_client = async || {
         let mut coordinator = cluster.pick(&cluster.members());
         while cluster.world.elapsed() < end_time {
-            sleep(Duration::from_millis(
-                cluster.random(1..=pause_max_ms.max(1)),
-            ))
-            .await;
+            sleep(Duration::from_millis(cluster.random(1..=pause_max_ms.max(1)))).await;
             transact(cluster, &client, &mut coordinator).await?;
         }
         Ok(())
     };
-    try_join_all((0..CLIENT_COUNT).map(|_| run_client()))
-        .await
-        .map(drop)
+    try_join_all((0..CLIENT_COUNT).map(|_| run_client())).await.map(drop)
 }
 
 /// Sends one transaction, and updates `coordinator` if that node names another.
@@ -153,14 +142,9 @@ async fn transact(
     };
     let work_by_participant: Vec<_> = participants.iter().map(work_of).collect();
     let reported_outcome = None;
-    attempts.borrow_mut().push(TransactionAttempt {
-        participants,
-        reported_outcome,
-    });
+    attempts.borrow_mut().push(TransactionAttempt { participants, reported_outcome });
 
-    let transaction_client = client
-        .transactions(*coordinator)
-        .with_timeout(TRANSACTION_TIMEOUT);
+    let transaction_client = client.transactions(*coordinator).with_timeout(TRANSACTION_TIMEOUT);
     let (transaction, reported_outcome) = match transaction_client.commit(work_by_participant).await
     {
         Ok(transaction) => (Some(transaction), Outcome::Commit),
@@ -195,10 +179,7 @@ async fn transact(
 
 /// Waits until no transaction is open, and checks each against the databases.
 pub(super) async fn check(cluster: &Cluster) -> Result<(), Violation> {
-    let (databases, deadline) = (
-        &cluster.databases,
-        cluster.world.elapsed() + LIVENESS_TIMEOUT,
-    );
+    let (databases, deadline) = (&cluster.databases, cluster.world.elapsed() + LIVENESS_TIMEOUT);
     let operator = cluster.operator()?;
     while let Some(open_description) = describe_open_transactions(cluster, &operator).await {
         if cluster.world.elapsed() >= deadline {
@@ -207,32 +188,18 @@ pub(super) async fn check(cluster: &Cluster) -> Result<(), Violation> {
         sleep(POLL_INTERVAL).await;
     }
     cluster.count_check("liveness", 1);
-    for (
-        attempt_index,
-        TransactionAttempt {
-            participants,
-            reported_outcome,
-        },
-    ) in databases.attempts.borrow().iter().enumerate()
+    for (attempt_index, TransactionAttempt { participants, reported_outcome }) in
+        databases.attempts.borrow().iter().enumerate()
     {
         let commits_at = |node: &NodeId| {
             let database = databases.server(*node);
-            lock(&database)
-                .commit_counts
-                .get(&work_for_attempt(attempt_index))
-                .copied()
+            lock(&database).commit_counts.get(&work_for_attempt(attempt_index)).copied()
         };
         let commit_counts: Vec<_> = participants.iter().map(commits_at).collect();
         let is_committed = |reported| reported == Outcome::Commit;
         for (property, is_satisfied) in [
-            (
-                "exactly_once",
-                commit_counts.iter().all(|count| *count <= Some(1)),
-            ),
-            (
-                "atomicity",
-                commit_counts.iter().all(|count| *count == commit_counts[0]),
-            ),
+            ("exactly_once", commit_counts.iter().all(|count| *count <= Some(1))),
+            ("atomicity", commit_counts.iter().all(|count| *count == commit_counts[0])),
             (
                 "told_is_done",
                 reported_outcome
@@ -254,9 +221,7 @@ pub(super) async fn check(cluster: &Cluster) -> Result<(), Violation> {
 /// Describes a participant that still has open transactions, if there is one.
 async fn describe_open_transactions(cluster: &Cluster, operator: &Client) -> Option<String> {
     for node in cluster.members() {
-        let transaction_client = operator
-            .transactions(node)
-            .with_timeout(TRANSACTION_TIMEOUT);
+        let transaction_client = operator.transactions(node).with_timeout(TRANSACTION_TIMEOUT);
         let in_doubt = transaction_client.in_doubt(node).await;
         if !in_doubt.as_ref().is_ok_and(Vec::is_empty) {
             return Some(format!("node {node} lists as in doubt: {in_doubt:?}"));
@@ -266,8 +231,6 @@ async fn describe_open_transactions(cluster: &Cluster, operator: &Client) -> Opt
     cluster.members().into_iter().find_map(|node| {
         let database = cluster.databases.server(node);
         let transaction = lock(&database).prepared.keys().next().copied()?;
-        Some(format!(
-            "the database of node {node} keeps {transaction} prepared"
-        ))
+        Some(format!("the database of node {node} keeps {transaction} prepared"))
     })
 }

@@ -34,16 +34,10 @@ pub(super) async fn join(cluster: &Rc<Cluster>, node: NodeId) -> Result<(), Viol
     let (world, has_joined) = (&cluster.world, Rc::new(Cell::new(false)));
     let (shared_cluster, joined_flag) = (Rc::clone(cluster), Rc::clone(&has_joined));
     world.install(node, async move |process| {
-        let (dir, address) = (
-            shared_cluster.dir_with_current_contacts(),
-            shared_cluster.world.address(node),
-        );
-        let store = shared_cluster
-            .replicas
-            .open(&shared_cluster, GroupId(0), node);
-        let replica = match dir
-            .join::<Raft, _>(node, address, store, Duration::from_secs(5))
-            .await
+        let (dir, address) =
+            (shared_cluster.dir_with_current_contacts(), shared_cluster.world.address(node));
+        let store = shared_cluster.replicas.open(&shared_cluster, GroupId(0), node);
+        let replica = match dir.join::<Raft, _>(node, address, store, Duration::from_secs(5)).await
         {
             Err(JoinError::Manage { .. }) => return Ok(()),
             join_result => join_result?,
@@ -94,8 +88,7 @@ async fn rejoin_if_algorithm<A: Runnable<Options: Send>>(
         Ok(())
     };
     let options = ChangeOptions::default().with_groups(cluster.groups());
-    dir.rejoin::<A, _>(node, &protocol_options, &options, start_node)
-        .await?;
+    dir.rejoin::<A, _>(node, &protocol_options, &options, start_node).await?;
     cluster.record_situation("ClusterDir::rejoin");
     Ok(true)
 }

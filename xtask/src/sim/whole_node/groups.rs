@@ -26,10 +26,7 @@ pub(super) async fn stop_group_while_log_fills(cluster: &Cluster) -> Result<(), 
     for node in cluster.members() {
         cluster.signal(node, Signal::RestartGroup(stopped_group, GROUP_DOWNTIME));
     }
-    let pool = cluster
-        .client()?
-        .group(busy_group)
-        .session_pool(Duration::from_secs(1));
+    let pool = cluster.client()?.group(busy_group).session_pool(Duration::from_secs(1));
     while cluster.world.elapsed() + Duration::from_secs(1) < end_time {
         let _ = pool.call(kv::put(b"filler", &[b'x'; 16 << 10])).await;
         sleep(Duration::from_millis(150)).await;
@@ -51,9 +48,7 @@ pub(super) async fn replace_replica(
     // Group 0 cannot be deleted.
     let group: GroupId = cluster.pick(&cluster.groups()[1..]);
     let node = cluster.pick(&cluster.members());
-    operator
-        .change_membership_in(&[group], "remove", Change::Remove(node))
-        .await?;
+    operator.change_membership_in(&[group], "remove", Change::Remove(node)).await?;
     let (disk_tx, disk_rx) = oneshot::channel();
     cluster.signal(node, Signal::ReplaceReplica(group, disk_tx));
     let Ok(Ok(disk)) = timeout(LIVENESS_TIMEOUT, disk_rx).await else {
@@ -61,9 +56,7 @@ pub(super) async fn replace_replica(
         return Err(violation("operator_completes", detail));
     };
     let new_member = member(node, disk, cluster.config(node).address);
-    operator
-        .change_membership_in(&[group], "add", Change::AddVoter(new_member))
-        .await?;
+    operator.change_membership_in(&[group], "add", Change::AddVoter(new_member)).await?;
     cluster.count_procedure("replace a replica");
     Ok(())
 }

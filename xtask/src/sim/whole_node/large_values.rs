@@ -19,19 +19,14 @@ fn key_name(key: u64) -> String {
 }
 
 fn get_request(key: u64) -> Bytes {
-    kv::encode(&kv::Operation::Get {
-        key: key_name(key).into(),
-    })
+    kv::encode(&kv::Operation::Get { key: key_name(key).into() })
 }
 
 /// A value that begins with `salt`. The rest depends on all three arguments.
 fn generate_value(key: u64, salt: u8, length: usize) -> Vec<u8> {
     let pattern_byte =
         |offset| consensus_core::digest(&(key, salt, length, offset)).to_be_bytes()[3];
-    let pattern: Vec<_> = [salt]
-        .into_iter()
-        .chain((1..PATTERN_BYTES).map(pattern_byte))
-        .collect();
+    let pattern: Vec<_> = [salt].into_iter().chain((1..PATTERN_BYTES).map(pattern_byte)).collect();
     let mut value = pattern.repeat(length.div_ceil(PATTERN_BYTES));
     value.truncate(length);
     value
@@ -45,9 +40,7 @@ fn check_read_result(
     result: Bytes,
 ) -> Result<(), Violation> {
     let defect = match kv::Outcome::decode(result) {
-        Ok(kv::Outcome::Value {
-            value: read_value, ..
-        }) => match read_value.first() {
+        Ok(kv::Outcome::Value { value: read_value, .. }) => match read_value.first() {
             None if !is_written => return Ok(()),
             None => "is missing",
             Some(salt) if read_value == generate_value(key, *salt, read_value.len()) => {
@@ -68,13 +61,9 @@ pub(super) async fn read_back(cluster: &Cluster) -> Result<(), Violation> {
         return Ok(());
     }
     let (group, key) = cluster.pick(&written_keys);
-    let result = read_with_retries(
-        &cluster.client()?.group(group),
-        None,
-        &get_request(key),
-        &|_| true,
-    )
-    .await?;
+    let result =
+        read_with_retries(&cluster.client()?.group(group), None, &get_request(key), &|_| true)
+            .await?;
     check_read_result(cluster, key, true, result)
 }
 

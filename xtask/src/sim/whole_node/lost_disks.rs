@@ -45,11 +45,7 @@ pub(super) async fn replace_sole_initial_member_disk(
     let has_snapshot = || {
         let files = fs::read_dir(cluster.dir.data(node).join("snapshots"));
         let mut files = files.into_iter().flatten().flatten();
-        files.any(|file| {
-            file.path()
-                .extension()
-                .is_some_and(|extension| extension == "snapshot")
-        })
+        files.any(|file| file.path().extension().is_some_and(|extension| extension == "snapshot"))
     };
     let isolate_after_snapshot = async {
         let snapshot_arrival = async {
@@ -66,9 +62,7 @@ pub(super) async fn replace_sole_initial_member_disk(
         }
         Ok(())
     };
-    try_join(operator.repair(node), isolate_after_snapshot)
-        .await
-        .map(drop)
+    try_join(operator.repair(node), isolate_after_snapshot).await.map(drop)
 }
 
 async fn check_not_serving(
@@ -107,10 +101,7 @@ pub(super) async fn check_admitted_disk_is_kept(
     let (_, original_disk) = read_disk_identity()?;
     operator.repair(node).await?;
     if read_disk_identity()?.1 != original_disk {
-        return Err(violation(
-            PROPERTY,
-            format!("the intact disk of node {node} was replaced"),
-        ));
+        return Err(violation(PROPERTY, format!("the intact disk of node {node} was replaced")));
     }
     cluster.count_check(PROPERTY, 1);
     Ok(())

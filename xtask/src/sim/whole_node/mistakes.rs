@@ -60,14 +60,9 @@ pub(super) fn check_blank_disk_is_ignored(cluster: &Cluster, node: NodeId, statu
     let nodes = cluster.nodes.borrow();
     // Only an initial member is sure to know the first disks of the others.
     let is_initial = |config: &NodeConfig| config.joins == Joins::Founds;
-    let has_initial_peer = nodes
-        .iter()
-        .any(|(other, config)| *other != node && is_initial(config));
+    let has_initial_peer = nodes.iter().any(|(other, config)| *other != node && is_initial(config));
     if cluster.blank_disk_node.get() == Some(node) && is_initial(&nodes[&node]) && has_initial_peer
     {
-        assert_eq!(
-            status.leader, None,
-            "node {node} takes part with a blank disk"
-        );
+        assert_eq!(status.leader, None, "node {node} takes part with a blank disk");
     }
 }

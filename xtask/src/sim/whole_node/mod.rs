@@ -91,9 +91,7 @@ pub(super) struct Settings {
 impl Settings {
     /// Whether the command line permits this kind of fault, although the seed may not have drawn it.
     fn allows(&self, kind: FaultKind) -> bool {
-        self.faults
-            .as_ref()
-            .is_none_or(|kinds| kinds.contains(&kind))
+        self.faults.as_ref().is_none_or(|kinds| kinds.contains(&kind))
     }
 }
 
@@ -120,9 +118,8 @@ impl SeedResult {
 /// How many seeds fit into the limit on open files.
 pub(super) fn concurrent_seeds_max() -> usize {
     let open_files_max = crate::proc::open_files_limit();
-    open_files_max.map_or(usize::MAX, |open_files_max| {
-        (open_files_max / OPEN_FILES_PER_SEED) as usize
-    })
+    open_files_max
+        .map_or(usize::MAX, |open_files_max| (open_files_max / OPEN_FILES_PER_SEED) as usize)
 }
 
 /// What a run has done so far. It outlives a run that fails.
@@ -157,9 +154,7 @@ pub(super) fn run(
         let fault_odds_in_four = rng.within(1..=4);
         let is_tolerated = |kind: &FaultKind| launcher.tolerates(*kind);
         let tolerated_kinds = fault_kinds().into_iter().filter(is_tolerated);
-        tolerated_kinds
-            .filter(|_| rng.one_in(fault_odds_in_four, 4))
-            .collect()
+        tolerated_kinds.filter(|_| rng.one_in(fault_odds_in_four, 4)).collect()
     });
     let is_outside_model = !faults.iter().all(|kind| launcher.tolerates(*kind));
     let configuration = format!("{} faults {faults:?}", launcher.describe());
@@ -170,12 +165,7 @@ pub(super) fn run(
             let cluster = Cluster::bootstrap(&world, launcher, node_count, &settings, run_stats)?;
             let result = run_scenario(&cluster, &settings, &faults).await;
             // What a node has reported is the cause rather than the consequence.
-            cluster
-                .run_stats
-                .borrow_mut()
-                .violation
-                .take()
-                .map_or(result, Err)
+            cluster.run_stats.borrow_mut().violation.take().map_or(result, Err)
         }
     };
     let simulation = Simulation::new(seed).with_planted_bug(settings.planted_bug);
@@ -223,10 +213,7 @@ fn is_atomicity_violation(violation: &Violation) -> bool {
 /// Whether the real machine has run out of space, memory or threads.
 fn is_exhaustion(error: &std::io::Error) -> bool {
     use std::io::ErrorKind::{OutOfMemory, QuotaExceeded, StorageFull, WouldBlock};
-    matches!(
-        error.kind(),
-        StorageFull | QuotaExceeded | OutOfMemory | WouldBlock
-    )
+    matches!(error.kind(), StorageFull | QuotaExceeded | OutOfMemory | WouldBlock)
 }
 
 fn violation_of(failure: &Failure, has_started: bool) -> Violation {
@@ -242,10 +229,7 @@ fn violation_of(failure: &Failure, has_started: bool) -> Violation {
 }
 
 fn violation(property: &'static str, detail: impl ToString) -> Violation {
-    Violation {
-        property,
-        detail: detail.to_string(),
-    }
+    Violation { property, detail: detail.to_string() }
 }
 
 async fn run_scenario(

@@ -29,17 +29,12 @@ impl Scraper {
             if self.0.insert(series.to_owned(), value).is_some() {
                 return Err(format!("`{series}` is repeated"));
             }
-            let is_counter = series
-                .split('{')
-                .take(1)
-                .any(|name| name.ends_with("_total"));
+            let is_counter = series.split('{').take(1).any(|name| name.ends_with("_total"));
             if let Some(previous_value) = previous_samples
                 .get(series)
                 .filter(|previous_value| is_counter && **previous_value > value)
             {
-                return Err(format!(
-                    "`{series}` has fallen from {previous_value} to {value}"
-                ));
+                return Err(format!("`{series}` has fallen from {previous_value} to {value}"));
             }
         }
         Ok(())

@@ -41,12 +41,7 @@ pub(super) struct Operator<'a> {
 
 impl<'a> Operator<'a> {
     pub(super) fn new(cluster: &'a Rc<Cluster>, history: &'a History) -> Self {
-        Self {
-            cluster,
-            history,
-            newest_node: NodeId(cluster.members().len() as u16),
-            backup: None,
-        }
+        Self { cluster, history, newest_node: NodeId(cluster.members().len() as u16), backup: None }
     }
 
     /// Until the faults end, runs random procedures that cause faults of `operator_kinds`, and imitates some
@@ -88,19 +83,12 @@ impl<'a> Operator<'a> {
         if commands.is_empty() {
             return Ok(());
         }
-        let (operator, command) = (
-            cluster.operator()?,
-            cluster.pick(&Vec::from_iter(&commands)),
-        );
+        let (operator, command) = (cluster.operator()?, cluster.pick(&Vec::from_iter(&commands)));
         if operator.link(node, command, COMMAND_TIMEOUT).await.is_ok() {
             cluster.count_procedure("impair links");
         }
         sleep(Duration::from_millis(cluster.random(0..=1000))).await;
-        let heal_commands = [
-            "clear".to_owned(),
-            "heal".to_owned(),
-            format!("heal {peer}"),
-        ];
+        let heal_commands = ["clear".to_owned(), "heal".to_owned(), format!("heal {peer}")];
         let _ = operator
             .link(
                 node,
@@ -187,8 +175,7 @@ impl<'a> Operator<'a> {
 
     /// Makes a membership change in every group, as `consensus-node members` does.
     async fn change_membership(&self, command_name: &str, change: Change) -> Result<(), Violation> {
-        self.change_membership_in(&self.cluster.groups(), command_name, change)
-            .await
+        self.change_membership_in(&self.cluster.groups(), command_name, change).await
     }
 
     pub(super) async fn change_membership_in(
@@ -252,8 +239,7 @@ impl<'a> Operator<'a> {
             self.wipe(second_node).await?;
             // As the runbook says: a Multi-Paxos leader may wait for a report from every member.
             if cluster.launcher.name() == MultiPaxos::NAME {
-                self.change_membership("remove", Change::Remove(node))
-                    .await?;
+                self.change_membership("remove", Change::Remove(node)).await?;
             }
             self.repair(second_node).await?;
             cluster.record_situation("two lost disks");
@@ -288,10 +274,7 @@ impl<'a> Operator<'a> {
     /// Replaces the disk of a stopped node, as `consensus-node node --rejoin` does.
     async fn rejoin(&self, node: NodeId) -> Result<(), Violation> {
         let (cluster, config_file) = (self.cluster, self.cluster.config_file(node));
-        cluster
-            .members()
-            .into_iter()
-            .for_each(|member| cluster.write_config(member));
+        cluster.members().into_iter().for_each(|member| cluster.write_config(member));
         let new_rejoin = || {
             let mut rejoin = Rejoin::new(&config_file, Config::read(&config_file)?, &cluster.path);
             // A simulated host numbers its groups from 0, to cover that special group too.
@@ -303,20 +286,9 @@ impl<'a> Operator<'a> {
             cluster.launcher.verify(cluster, &mut rejoin);
             rejoin.readmit(&|_| {}).await
         };
-        let joins = self
-            .retry_until_success("readmit", readmit)
-            .await?
-            .joins
-            .into();
-        cluster.install(
-            node,
-            NodeConfig {
-                joins,
-                ..cluster.config(node)
-            },
-        );
-        self.retry_until_success("promote", async |_| new_rejoin()?.promote().await)
-            .await?;
+        let joins = self.retry_until_success("readmit", readmit).await?.joins.into();
+        cluster.install(node, NodeConfig { joins, ..cluster.config(node) });
+        self.retry_until_success("promote", async |_| new_rejoin()?.promote().await).await?;
         cluster.count_procedure("rejoin");
         Ok(())
     }
@@ -328,18 +300,15 @@ impl<'a> Operator<'a> {
         let machine = cluster.config(node).machine;
         let data_dir = cluster.dir.data(node);
         if cluster.one_in(3) {
-            damage::corrupt_while_running(cluster, node)
-                .await
-                .map_err(setup_failed)?;
+            damage::corrupt_while_running(cluster, node).await.map_err(setup_failed)?;
         } else {
             world.stop(machine).await;
             damage::corrupt_file(cluster, &data_dir).map_err(setup_failed)?;
         }
         if cluster.launcher.contract() == Contract::ReplicatedLog {
             // `consensus-node recover` may reject a damaged disk, but must not panic on it.
-            let salvage_result = cluster
-                .launcher
-                .salvage(&data_dir, cluster.hosted_groups.is_some());
+            let salvage_result =
+                cluster.launcher.salvage(&data_dir, cluster.hosted_groups.is_some());
             let salvage_result = salvage_result.map_err(|error| net_quic::explain(&error));
             world.note(format_args!("a recovery would take: {salvage_result:?}"));
             cluster.count_procedure("examine a damaged disk");
@@ -359,11 +328,8 @@ impl<'a> Operator<'a> {
 
     async fn add(&mut self, machine: NodeId) -> Result<(), Violation> {
         let cluster = self.cluster;
-        let config = NodeConfig {
-            machine,
-            address: cluster.world.address(machine),
-            joins: Joins::New,
-        };
+        let config =
+            NodeConfig { machine, address: cluster.world.address(machine), joins: Joins::New };
         if embedded::may_join(cluster) {
             embedded::join(cluster, machine).await?;
             cluster.install(machine, config);
@@ -387,30 +353,19 @@ impl<'a> Operator<'a> {
         self.retry_until_success("add", add).await?;
         // An interrupted command may have used up an ID. It leaves a marker.
         let created_nodes = (config.machine.0..).map(NodeId);
-        let created_nodes: Vec<_> = created_nodes
-            .take_while(|node| cluster.config_file(*node).exists())
-            .collect();
-        let is_added = |node: &&NodeId| {
-            !cluster
-                .config_file(**node)
-                .with_extension("toml.begun")
-                .exists()
-        };
-        let Some((&node, &newest_created_node)) = created_nodes
-            .iter()
-            .find(is_added)
-            .zip(created_nodes.last())
+        let created_nodes: Vec<_> =
+            created_nodes.take_while(|node| cluster.config_file(*node).exists()).collect();
+        let is_added =
+            |node: &&NodeId| !cluster.config_file(**node).with_extension("toml.begun").exists();
+        let Some((&node, &newest_created_node)) =
+            created_nodes.iter().find(is_added).zip(created_nodes.last())
         else {
-            return Err(violation(
-                "operator_completes",
-                "`members --add` has created no node",
-            ));
+            return Err(violation("operator_completes", "`members --add` has created no node"));
         };
         self.newest_node = newest_created_node;
         cluster.install(node, config);
         cluster.record_situation("members --add");
-        self.change_membership("promote", Change::Promote(node))
-            .await
+        self.change_membership("promote", Change::Promote(node)).await
     }
 
     /// Starts a node first, and then adds it.
@@ -424,14 +379,12 @@ impl<'a> Operator<'a> {
             .map_err(setup_failed)?;
         let new_member = member(node, cluster.format_disk(node)?, config.address);
         cluster.install(node, config);
-        self.change_membership("add", Change::AddVoter(new_member))
-            .await
+        self.change_membership("add", Change::AddVoter(new_member)).await
     }
 
     async fn remove(&self, node: NodeId) -> Result<(), Violation> {
         let cluster = self.cluster;
-        self.change_membership("remove", Change::Remove(node))
-            .await?;
+        self.change_membership("remove", Change::Remove(node)).await?;
         // A removed node that keeps running must not disturb the others.
         sleep(Duration::from_millis(cluster.random(0..=1000))).await;
         cluster.world.crash(cluster.config(node).machine).await;
@@ -439,11 +392,7 @@ impl<'a> Operator<'a> {
         fs::remove_file(cluster.config_file(node)).map_err(setup_failed)?;
         // Clients would keep contacting a node that `ClusterDir::join` has added.
         let _ = fs::remove_file(cluster.config_file(node).with_extension("joined"));
-        if !cluster
-            .members()
-            .iter()
-            .any(|member| cluster.initial_members.contains(member))
-        {
+        if !cluster.members().iter().any(|member| cluster.initial_members.contains(member)) {
             cluster.record_situation("no initial member left");
         }
         cluster.count_procedure("remove");
@@ -460,8 +409,7 @@ impl<'a> Operator<'a> {
             cluster.reconfigure(member, ConfigEdit::default());
         }
         let address = HostAddress::try_from(config.address).map_err(setup_failed)?;
-        self.change_membership("move", Change::Move(node, address))
-            .await?;
+        self.change_membership("move", Change::Move(node, address)).await?;
         cluster.count_procedure("move");
         Ok(())
     }
@@ -471,10 +419,7 @@ impl<'a> Operator<'a> {
         let group = cluster.pick(&cluster.groups());
         match cluster.random(0..=3) {
             0 => {
-                let edit = ConfigEdit {
-                    preferred_leader: Some(node),
-                    ..ConfigEdit::default()
-                };
+                let edit = ConfigEdit { preferred_leader: Some(node), ..ConfigEdit::default() };
                 let set_preferred_leader = |member| cluster.reconfigure(member, edit);
                 cluster.members().into_iter().for_each(set_preferred_leader);
             }
@@ -484,11 +429,7 @@ impl<'a> Operator<'a> {
             }
             _ => {
                 let group_client = cluster.operator()?.group(group);
-                if group_client
-                    .transfer_leadership(Some(node), COMMAND_TIMEOUT)
-                    .await
-                    .is_ok()
-                {
+                if group_client.transfer_leadership(Some(node), COMMAND_TIMEOUT).await.is_ok() {
                     cluster.count_procedure("transfer");
                 }
             }
@@ -500,10 +441,7 @@ impl<'a> Operator<'a> {
     /// its directory by itself.
     fn install_short_lived_certificate(&self, node: NodeId) -> Result<(), Violation> {
         let cluster = self.cluster;
-        let (now, validity) = (
-            platform::wall_clock(),
-            Duration::from_secs(cluster.random(1..=3)),
-        );
+        let (now, validity) = (platform::wall_clock(), Duration::from_secs(cluster.random(1..=3)));
         let authority = ClusterCa::load(&cluster.path).map_err(setup_failed)?;
         let issued_identity = authority.issue_between(
             Role::Node(node),
@@ -516,10 +454,7 @@ impl<'a> Operator<'a> {
             issued_identity.save(&path_with_extension("pem"), &path_with_extension("key"))
         });
         save_result.map_err(setup_failed)?;
-        let edit = ConfigEdit {
-            identity: Some(&file_stem),
-            ..ConfigEdit::default()
-        };
+        let edit = ConfigEdit { identity: Some(&file_stem), ..ConfigEdit::default() };
         cluster.reconfigure(node, edit);
         Ok(())
     }

@@ -26,12 +26,8 @@ const CALM_PHASE_DURATION: Duration = Duration::from_millis(1500);
 /// The delay of a full queue on a link of limited bandwidth.
 const SATURATED_ROUND_TRIP: Duration = Duration::from_millis(50);
 /// The faults whose remedy is a membership procedure.
-const MAINTENANCE_FAULTS: [FaultKind; 4] = [
-    FaultKind::Add,
-    FaultKind::Remove,
-    FaultKind::Readmit,
-    FaultKind::Wipe,
-];
+const MAINTENANCE_FAULTS: [FaultKind; 4] =
+    [FaultKind::Add, FaultKind::Remove, FaultKind::Readmit, FaultKind::Wipe];
 
 /// Returns the last backup. Afterwards all faults have ended, and all nodes are ready.
 pub(super) async fn run(
@@ -95,9 +91,7 @@ pub(super) async fn run(
     if has_databases || settings.operations < LONG_RUN_OPERATIONS_MIN || !cluster.one_in(3) {
         return Ok(backup);
     }
-    let maintenance_faults = MAINTENANCE_FAULTS
-        .into_iter()
-        .filter(|kind| settings.allows(*kind));
+    let maintenance_faults = MAINTENANCE_FAULTS.into_iter().filter(|kind| settings.allows(*kind));
     let maintenance_faults: Vec<_> = maintenance_faults.collect();
     let may_replace = settings.allows(FaultKind::Add) && settings.allows(FaultKind::Remove);
     if is_log && may_replace && cluster.can_change_membership() && cluster.one_in(4) {
@@ -105,16 +99,10 @@ pub(super) async fn run(
     }
     for _ in 0..CALM_PHASES_MAX {
         cluster.record_situation("calm phase");
-        let client_load = clients::run(
-            cluster,
-            history,
-            DEEP_HISTORY_OPERATIONS,
-            CALM_PHASE_DURATION,
-        );
+        let client_load =
+            clients::run(cluster, history, DEEP_HISTORY_OPERATIONS, CALM_PHASE_DURATION);
         try_join(client_load, operator.run_maintenance(&maintenance_faults)).await?;
-        backup = run_fault_phase(operator, settings.operations / 4)
-            .await?
-            .or(backup);
+        backup = run_fault_phase(operator, settings.operations / 4).await?.or(backup);
         let run_stats = cluster.run_stats.borrow();
         let lacks_procedures = is_log
             && !maintenance_faults.is_empty()

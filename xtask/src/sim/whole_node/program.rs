@@ -177,10 +177,7 @@ impl<A: Runnable> NodeProgram<A> {
             return Ok((None, vec![Box::new(replicas)]));
         }
         if cluster.hosted_groups.is_none() {
-            return Ok((
-                None,
-                vec![(self.starter.start_single)(cluster, settings).await?],
-            ));
+            return Ok((None, vec![(self.starter.start_single)(cluster, settings).await?]));
         }
         let mut host_settings = cluster.dir.host_settings(node)?;
         (host_settings.nodes, host_settings.listen) = (cluster.addresses(), settings.listen);
@@ -201,10 +198,7 @@ impl<A: Runnable> NodeProgram<A> {
     ) -> Result<AnyReplica<A>, StartError> {
         let mut settings = ReplicaSettings::new(group, self.members.iter());
         settings.joins = cluster.config(host.id()).joins != Joins::Founds
-            || cluster
-                .replaced_replicas
-                .borrow()
-                .contains(&(group, host.id()));
+            || cluster.replaced_replicas.borrow().contains(&(group, host.id()));
         let stored_joins = Joins::stored(&cluster.dir.data(host.id()), group);
         if settings.joins
             && cluster.initial_members == [host.id()]
@@ -235,9 +229,7 @@ impl<A: Runnable> NodeProgram<A> {
             let Err(error) = ready_made::start(settings).await else {
                 return Err(format!("the node accepts {mistake}"));
             };
-            cluster
-                .world
-                .note(format_args!("{mistake} is rejected: {error}"));
+            cluster.world.note(format_args!("{mistake} is rejected: {error}"));
             cluster.count_check("mistakes_rejected", 1);
         }
         Ok(())
@@ -292,9 +284,8 @@ impl<A: Runnable> NodeProgram<A> {
         if cluster.bad_disk_node.get() == Some(id) || cluster.one_in(3) {
             self.check_offline(cluster, id);
         }
-        let link = cluster
-            .has_emulated_links
-            .then(|| LinkControl::new(cluster.random(0..=u64::MAX)));
+        let link =
+            cluster.has_emulated_links.then(|| LinkControl::new(cluster.random(0..=u64::MAX)));
         let (host, mut replicas) = match self.start(cluster, id, link.clone()).await {
             Err(StartError::ForeignState { .. })
                 if cluster.replicas.delete_foreign_states(cluster, id) =>
@@ -306,9 +297,7 @@ impl<A: Runnable> NodeProgram<A> {
         };
         if cluster.has_huge_values {
             // The node raises this to its minimum.
-            replicas
-                .iter()
-                .for_each(|replica| replica.node().set_log_memory(0));
+            replicas.iter().for_each(|replica| replica.node().set_log_memory(0));
         }
         if let Err(accepted_mistake) = self.try_misconfigured_start(cluster, id, true).await {
             // This is correct only if the first node has failed and released the directory.
@@ -371,10 +360,7 @@ impl<A: Runnable> NodeProgram<A> {
                     cluster.count_procedure("reload");
                     // Timeouts with which this node could have started.
                     let options = self.draw_options(cluster);
-                    if first_replica
-                        .set_timeouts(&options, Leases::Possible)
-                        .is_ok()
-                    {
+                    if first_replica.set_timeouts(&options, Leases::Possible).is_ok() {
                         cluster.count_procedure("set timeouts");
                     }
                 }
@@ -455,9 +441,8 @@ impl<A: Runnable> Launcher for NodeProgram<A> {
         // Explicit quorum sizes stay as they are when members are added or removed. A cluster with
         // shards keeps its size.
         let member_count = cluster.initial_members.len() as u16;
-        let mut member_counts = cluster
-            .shards
-            .map_or(1..=MEMBERS_MAX, |_| member_count..=member_count);
+        let mut member_counts =
+            cluster.shards.map_or(1..=MEMBERS_MAX, |_| member_count..=member_count);
         member_counts.all(|count| {
             let members = Members::new((1..=count).map(NodeId));
             let quorum_size = members.map(|members| A::needed(&options, &members));

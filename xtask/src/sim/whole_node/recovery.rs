@@ -57,13 +57,8 @@ pub(super) async fn check_recovery(cluster: &Cluster, history: &History) -> Resu
         recover(cluster, &survivors, dir, addresses)
             .map_err(|error| violation(PROPERTY, explain(&error)))
     })?;
-    if let Some(state) = cluster
-        .replicas
-        .open_stopped_store(cluster, LATE_GROUP, survivors[0])
-    {
-        let get_request = kv::encode(&kv::Operation::Get {
-            key: LATE_KEY.into(),
-        });
+    if let Some(state) = cluster.replicas.open_stopped_store(cluster, LATE_GROUP, survivors[0]) {
+        let get_request = kv::encode(&kv::Operation::Get { key: LATE_KEY.into() });
         let expected_version = decode_version(state.read(state.applied(), &get_request))?;
         let recovered_version = decode_version(
             clients::read_with_retries(&recovered_cluster.client()?, None, &get_request, &|_| true)
@@ -77,11 +72,7 @@ pub(super) async fn check_recovery(cluster: &Cluster, history: &History) -> Resu
         }
         cluster.count_procedure("recover with a state");
     }
-    let origins: Vec<_> = cluster
-        .groups()
-        .into_iter()
-        .map(|group| (group, None))
-        .collect();
+    let origins: Vec<_> = cluster.groups().into_iter().map(|group| (group, None)).collect();
     let interval = || (started_at, history.now(cluster));
     checks::check_successor(&recovered_cluster, history, &origins, &interval, PROPERTY).await
 }
@@ -89,10 +80,7 @@ pub(super) async fn check_recovery(cluster: &Cluster, history: &History) -> Resu
 /// Lets `node` apply writes that its stalled log does not get, and then kills it.
 async fn apply_ahead_of_log(cluster: &Cluster, node: NodeId) -> Result<(), Violation> {
     let machine = cluster.config(node).machine;
-    cluster.world.inject(&Fault::Slowdisk(
-        Target::Node(machine),
-        Duration::from_secs(60),
-    ));
+    cluster.world.inject(&Fault::Slowdisk(Target::Node(machine), Duration::from_secs(60)));
     let session_pool = cluster.client()?.session_pool(Duration::from_secs(2));
     for _ in 0..4 {
         // The survivor's state shows afterwards which of these count.
@@ -118,9 +106,7 @@ fn recover(
     let launcher = &cluster.launcher;
     let survivor_dirs: Vec<_> = nodes.iter().map(|node| cluster.dir.data(*node)).collect();
     let open_state = |survivor: &Survivor| {
-        Ok(cluster
-            .replicas
-            .open_stopped_store(cluster, survivor.group(), survivor.node()))
+        Ok(cluster.replicas.open_stopped_store(cluster, survivor.group(), survivor.node()))
     };
     let options = match launcher.name() {
         Raft::NAME => RecoveryOptions::default().with_state::<Raft, _>(open_state),
@@ -146,16 +132,12 @@ fn recover(
         }
         Err(RecoveryError::NoQuorum)
     } else if cluster.hosted_groups.is_some() {
-        let hosts: Result<Vec<_>, _> = survivor_dirs
-            .iter()
-            .map(|data_dir| launcher.read_host(data_dir))
-            .collect();
+        let hosts: Result<Vec<_>, _> =
+            survivor_dirs.iter().map(|data_dir| launcher.read_host(data_dir)).collect();
         launcher.create_cluster(Source::Hosts(&hosts?), dir, addresses, options)
     } else {
-        let survivors: Result<Vec<_>, _> = survivor_dirs
-            .iter()
-            .map(|data_dir| launcher.read_survivor(data_dir))
-            .collect();
+        let survivors: Result<Vec<_>, _> =
+            survivor_dirs.iter().map(|data_dir| launcher.read_survivor(data_dir)).collect();
         launcher.create_cluster(Source::Survivors(&survivors?), dir, addresses, options)
     }
 }

@@ -66,9 +66,7 @@ struct StateFile {
 
 impl StateFile {
     fn is_foreign(&self, disk: Option<DiskId>) -> bool {
-        self.owner
-            .as_ref()
-            .is_some_and(|(_, owner_disk)| *owner_disk != disk)
+        self.owner.as_ref().is_some_and(|(_, owner_disk)| *owner_disk != disk)
     }
 }
 
@@ -92,18 +90,10 @@ impl StateMachine for Store {
             _ => state.data.apply(index, command),
         };
         let entry = (consensus_core::digest(&command), result.clone(), node);
-        let first_entry = history
-            .entries
-            .entry(index)
-            .or_insert(entry.clone())
-            .clone();
+        let first_entry = history.entries.entry(index).or_insert(entry.clone()).clone();
         history.compared_entry_count += 1;
         let last_applied = std::mem::replace(&mut state.applied, index);
-        if self
-            .file
-            .iter()
-            .any(|file| lock(file).is_foreign(self.disk))
-        {
+        if self.file.iter().any(|file| lock(file).is_foreign(self.disk)) {
             let detail = format!("node {node} applies {index} to the state of another log");
             history.report_violation("foreign_state_rejected", detail);
         } else if index <= last_applied {
@@ -227,11 +217,7 @@ impl ReplicaStores {
     pub(super) fn leader_task_nodes(&self, group: GroupId) -> Vec<NodeId> {
         let history = self.history(group);
         let history = lock(&history);
-        history
-            .running_epochs
-            .iter()
-            .map(|epoch| history.leaders[epoch])
-            .collect()
+        history.running_epochs.iter().map(|epoch| history.leaders[epoch]).collect()
     }
 
     /// The store of a replica that is starting. A state on disk is kept even if the node's disk
@@ -328,11 +314,7 @@ impl ReplicaStores {
         if cluster.one_in(4) {
             let start_result = replica.keep_time(Duration::from_millis(700), move |tick| {
                 let mut history = lock(&history);
-                if history
-                    .leaders
-                    .get(&tick.epoch)
-                    .is_some_and(|leader| *leader != node)
-                {
+                if history.leaders.get(&tick.epoch).is_some_and(|leader| *leader != node) {
                     history.report_violation(PROPERTY, format!("node {node} sends {tick:?}"));
                 }
                 TICK_COMMAND.into()
@@ -359,9 +341,7 @@ impl ReplicaStores {
             let store = stores.get(&(group, *node))?;
             Some(store.read_stale(|store| lock(&store.state).data.clone()))
         };
-        if let Some(differing_node) = nodes
-            .iter()
-            .find(|node| data_of(node) != data_of(&nodes[0]))
+        if let Some(differing_node) = nodes.iter().find(|node| data_of(node) != data_of(&nodes[0]))
         {
             let detail = format!(
                 "group {group}: nodes {} and {differing_node} hold different data at the same index",

@@ -75,9 +75,7 @@ pub(super) const DEEP_HISTORY_PROCEDURES: u64 = 5;
 impl RunStats {
     pub(super) fn membership_procedure_count(&self) -> u64 {
         let procedure_names = ["add", "remove", "move", "rejoin", "replace a replica"].iter();
-        procedure_names
-            .filter_map(|name| self.procedures.get(name))
-            .sum()
+        procedure_names.filter_map(|name| self.procedures.get(name)).sum()
     }
 
     /// Whether this run has reached each situation that its kind of cluster can reach.
@@ -93,19 +91,13 @@ impl RunStats {
                     || self.checks.get(name) > Some(&0)
             }
         };
-        self.reachable_situations
-            .iter()
-            .map(|name| (*name, is_reached(*name)))
-            .collect()
+        self.reachable_situations.iter().map(|name| (*name, is_reached(*name))).collect()
     }
 }
 
 impl Cluster {
     pub(super) fn record_situation(&self, situation: &'static str) {
-        self.run_stats
-            .borrow_mut()
-            .reached_situations
-            .insert(situation);
+        self.run_stats.borrow_mut().reached_situations.insert(situation);
     }
 
     pub(super) fn reachable_situations(&self) -> Vec<&'static str> {

@@ -59,10 +59,7 @@ impl SmallVolumeNode {
         if const { ready_made::is_hosted::<A>() }
             && let Some(group_count) = self.hosted_groups
         {
-            let host = self
-                .dir
-                .start_host(self.dir.host_settings(self.id)?)
-                .await?;
+            let host = self.dir.start_host(self.dir.host_settings(self.id)?).await?;
             replicas = Vec::new();
             for group in (0..group_count.into()).map(GroupId) {
                 let mut settings = ReplicaSettings::<A>::new(group, self.members.iter().copied());
@@ -116,9 +113,7 @@ pub(super) async fn check_small_volumes(
     for round in 0..5 {
         // Every interrupted checkpoint stays in the log, and there is room for only one.
         for node in &small_cluster.nodes {
-            cluster
-                .world
-                .lose_power_at_shrink(machine_id(node.id), has_snapshots && round < 3);
+            cluster.world.lose_power_at_shrink(machine_id(node.id), has_snapshots && round < 3);
         }
         let has_crashes = has_snapshots && round == 3;
         let duration = Duration::from_secs(if has_crashes { 4 } else { 0 });
@@ -127,10 +122,7 @@ pub(super) async fn check_small_volumes(
             duration,
         );
         join(small_cluster.write(0..key_count), crashes).await.0?;
-        cluster.world.note(format_args!(
-            "the state has been written {} times",
-            round + 1
-        ));
+        cluster.world.note(format_args!("the state has been written {} times", round + 1));
     }
     if cluster.one_in(2) {
         small_cluster.outgrow_volumes(key_count).await?;
@@ -142,9 +134,7 @@ pub(super) async fn check_small_volumes(
     for node in &small_cluster.nodes {
         // The first start adapts the segments to the new capacity.
         small_cluster.restart(node, None).await?;
-        small_cluster
-            .restart(node, Some(Fault::Enospc(Target::Node(machine_id(node.id)))))
-            .await?;
+        small_cluster.restart(node, Some(Fault::Enospc(Target::Node(machine_id(node.id))))).await?;
         cluster.count_check(STARTS_ON_A_FULL_DISK, 1);
     }
     small_cluster.write(0..WRITER_COUNT).await
@@ -153,10 +143,7 @@ pub(super) async fn check_small_volumes(
 impl<'a> SmallVolumeCluster<'a> {
     fn start(main_cluster: &'a Cluster) -> Result<Self, Violation> {
         let (world, members) = (&main_cluster.world, &main_cluster.initial_members);
-        let addresses: Vec<_> = members
-            .iter()
-            .map(|id| world.address(machine_id(*id)))
-            .collect();
+        let addresses: Vec<_> = members.iter().map(|id| world.address(machine_id(*id))).collect();
         let dir = ClusterDir::open_or_create(&world.root().join("small"), &addresses)
             .map_err(setup_failed)?;
         let install = |id: &NodeId| {
@@ -179,11 +166,7 @@ impl<'a> SmallVolumeCluster<'a> {
         let cluster = Self {
             main_cluster,
             nodes: members.iter().map(install).collect(),
-            session_pools: main_cluster
-                .groups()
-                .into_iter()
-                .map(pool_for_group)
-                .collect(),
+            session_pools: main_cluster.groups().into_iter().map(pool_for_group).collect(),
             is_bank: main_cluster.shards.is_none()
                 && main_cluster.launcher.contract() == Contract::AtomicCommit,
         };
@@ -219,31 +202,20 @@ impl<'a> SmallVolumeCluster<'a> {
                 "a state as large as the volume was accepted",
             ));
         }
-        self.await_free_space(key_count * VALUE_BYTES / self.session_pools.len() as u64)
-            .await?;
+        self.await_free_space(key_count * VALUE_BYTES / self.session_pools.len() as u64).await?;
         if self.is_bank {
             self.settle_at(self.nodes[self.nodes.len() - 1].id).await?;
         }
-        let restarted_index = if self.is_bank {
-            self.nodes.len() - 1
-        } else {
-            0
-        };
+        let restarted_index = if self.is_bank { self.nodes.len() - 1 } else { 0 };
         self.restart(&self.nodes[restarted_index], None).await
     }
 
     /// Checks that `node` accepts an operator's settlement.
     async fn settle_at(&self, node: NodeId) -> Result<(), Violation> {
-        let transaction = Transaction {
-            coordinator: self.nodes[0].id,
-            boot: Boot(1),
-            sequence: 1,
-        };
+        let transaction = Transaction { coordinator: self.nodes[0].id, boot: Boot(1), sequence: 1 };
         let client = self.nodes[0].dir.client().map_err(setup_failed)?;
         let transaction_client = client.transactions(self.nodes[0].id);
-        let result = transaction_client
-            .settle(node, transaction, Outcome::Commit)
-            .await;
+        let result = transaction_client.settle(node, transaction, Outcome::Commit).await;
         result.map_err(|error| {
             let detail = format!("node {node} cannot settle a transaction: {error}");
             violation(ROOM_FOR_COMPACTION, detail)
@@ -312,11 +284,7 @@ impl<'a> SmallVolumeCluster<'a> {
             .nodes
             .iter()
             .flat_map(|node| (0..account_count).map(move |offset| update(node.id, offset)));
-        bank::Operation::Transfer {
-            age: key_index,
-            updates: updates.collect(),
-            note,
-        }
+        bank::Operation::Transfer { age: key_index, updates: updates.collect(), note }
     }
 
     /// Makes one attempt to write. An aborted transfer counts as a failure.
@@ -361,10 +329,8 @@ impl<'a> SmallVolumeCluster<'a> {
         let world = &self.main_cluster.world;
         world.crash(machine_id(node.id)).await;
         fault.iter().for_each(|fault| world.inject(fault));
-        let (starts_before, deadline) = (
-            node.successful_starts.get(),
-            world.elapsed() + LIVENESS_TIMEOUT / 4,
-        );
+        let (starts_before, deadline) =
+            (node.successful_starts.get(), world.elapsed() + LIVENESS_TIMEOUT / 4);
         let attempts_before = node.start_attempts.get();
         world.start(machine_id(node.id));
         while node.successful_starts.get() == starts_before {

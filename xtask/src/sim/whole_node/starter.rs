@@ -142,9 +142,7 @@ fn with_leader_tasks<A: LogProtocol>(
     group: GroupId,
     replica: ReplicaNode<A>,
 ) -> AnyReplica<A> {
-    cluster
-        .replicas
-        .start_leader_tasks(cluster, group, &replica);
+    cluster.replicas.start_leader_tasks(cluster, group, &replica);
     Box::new(replica)
 }
 
@@ -186,10 +184,8 @@ where
 pub(super) fn draw<A: Runnable>(rng: &mut Chance) -> (Application, ReplicaStarter<A>) {
     use Application::*;
     // These need traits that only the concrete types have.
-    let (raft, multipaxos) = (
-        ReplicaStarter::<Raft>::with_store(),
-        ReplicaStarter::<MultiPaxos>::with_store(),
-    );
+    let (raft, multipaxos) =
+        (ReplicaStarter::<Raft>::with_store(), ReplicaStarter::<MultiPaxos>::with_store());
     let starters: [(_, &dyn Any); 6] = [
         (StateInMemory, &raft),
         (StateInMemory, &multipaxos),

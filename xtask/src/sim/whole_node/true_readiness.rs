@@ -33,9 +33,7 @@ pub(super) fn observe(
     applied_index: u64,
 ) {
     let (expectation, now) = (&cluster.expected_readiness, cluster.world.elapsed());
-    expectation
-        .highest_applied
-        .set(expectation.highest_applied.get().max(applied_index));
+    expectation.highest_applied.set(expectation.highest_applied.get().max(applied_index));
     let expect_unready = |property, detail| match is_ready {
         true => cluster.report_violation(property, format!("node {node} is ready, but {detail}")),
         false => cluster.count_check(property, 1),
@@ -77,9 +75,7 @@ pub(super) async fn maybe_impair_follower(cluster: &Cluster) -> Result<(), Viola
         0 | 1 => {
             world.stop(machine).await;
             write_unused_key(cluster).await?;
-            expectation
-                .catch_up_target
-                .set(Some((node, expectation.highest_applied.get())));
+            expectation.catch_up_target.set(Some((node, expectation.highest_applied.get())));
             // Every node that could become the leader learns that these entries are committed.
             sleep(Duration::from_secs(1)).await;
             let (mean, jitter) = (Duration::from_millis(20), Duration::ZERO);
@@ -88,15 +84,10 @@ pub(super) async fn maybe_impair_follower(cluster: &Cluster) -> Result<(), Viola
             sleep(Duration::from_secs(2)).await;
         }
         2 => {
-            world.inject(&Fault::Slowdisk(
-                Target::Node(machine),
-                3 * HUNG_DISK_TIMEOUT,
-            ));
+            world.inject(&Fault::Slowdisk(Target::Node(machine), 3 * HUNG_DISK_TIMEOUT));
             // Only after a write does anything wait for the disk.
             if write_unused_key(cluster).await? {
-                expectation
-                    .slow_disk
-                    .set(Some((node, Lsn::ZERO, world.elapsed())));
+                expectation.slow_disk.set(Some((node, Lsn::ZERO, world.elapsed())));
                 sleep(HUNG_DISK_TIMEOUT + Duration::from_secs(1)).await;
                 expectation.slow_disk.set(None);
             }
@@ -115,10 +106,7 @@ pub(super) async fn maybe_impair_follower(cluster: &Cluster) -> Result<(), Viola
 /// Writes to a key that no workload uses. Returns false if the leader's limits reject that.
 async fn write_unused_key(cluster: &Cluster) -> Result<bool, Violation> {
     let time_limit = Duration::from_secs(2);
-    let pool = cluster
-        .client()?
-        .group(cluster.groups()[0])
-        .session_pool(time_limit);
+    let pool = cluster.client()?.group(cluster.groups()[0]).session_pool(time_limit);
     let writes = async {
         for value in 0..20 {
             pool.call(kv::put(b"readiness", &[value; 100])).await.ok()?;

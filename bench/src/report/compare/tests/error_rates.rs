@@ -17,24 +17,12 @@ struct Noise {
     disturbance_probability: f64,
 }
 
-const LOW_NOISE: Noise = Noise {
-    report: 0.005,
-    round: 0.01,
-    run: 0.015,
-    disturbance_probability: 0.0,
-};
-const TYPICAL_NOISE: Noise = Noise {
-    report: 0.01,
-    round: 0.02,
-    run: 0.05,
-    disturbance_probability: 0.0,
-};
-const HIGH_NOISE: Noise = Noise {
-    report: 0.02,
-    round: 0.05,
-    run: 0.1,
-    disturbance_probability: 0.03,
-};
+const LOW_NOISE: Noise =
+    Noise { report: 0.005, round: 0.01, run: 0.015, disturbance_probability: 0.0 };
+const TYPICAL_NOISE: Noise =
+    Noise { report: 0.01, round: 0.02, run: 0.05, disturbance_probability: 0.0 };
+const HIGH_NOISE: Noise =
+    Noise { report: 0.02, round: 0.05, run: 0.1, disturbance_probability: 0.03 };
 
 /// A report in which the first `slowed_count` algorithms have lost 10 % of their speed.
 fn random_report(noise: Noise, round_count: u32, slowed_count: usize, rng: &mut Pcg64) -> Report {
@@ -48,11 +36,7 @@ fn random_report(noise: Noise, round_count: u32, slowed_count: usize, rng: &mut 
         for (index, algorithm) in ALGORITHMS.into_iter().enumerate() {
             let mut speed = round_speed * random_factor(noise.run, rng);
             speed *= if index < slowed_count { 0.9 } else { 1.0 };
-            speed *= if rng.random_bool(noise.disturbance_probability) {
-                0.5
-            } else {
-                1.0
-            };
+            speed *= if rng.random_bool(noise.disturbance_probability) { 0.5 } else { 1.0 };
             let mut run = template_run.clone();
             (run.algorithm, run.repetition) = (algorithm.into(), repetition);
             run.throughput_ops *= speed;
@@ -99,25 +83,15 @@ fn at_most_five_percent_of_comparisons_without_a_change_fail() {
     ];
     let failure_counts =
         cases.map(|(noise, round_count)| count_failed_comparisons(noise, round_count, 0));
-    assert!(
-        failure_counts.iter().all(|count| *count <= 10),
-        "{failure_counts:?}"
-    );
+    assert!(failure_counts.iter().all(|count| *count <= 10), "{failure_counts:?}");
 }
 
 #[test]
 fn steady_loss_of_ten_percent_is_found() {
-    let cases = [
-        (LOW_NOISE, 5, 1),
-        (TYPICAL_NOISE, 10, 5),
-        (TYPICAL_NOISE, 25, 1),
-    ];
+    let cases = [(LOW_NOISE, 5, 1), (TYPICAL_NOISE, 10, 5), (TYPICAL_NOISE, 25, 1)];
     let failure_counts = cases.map(|(noise, round_count, slowed_count)| {
         count_failed_comparisons(noise, round_count, slowed_count)
     });
-    assert!(
-        failure_counts.iter().all(|count| *count >= 180),
-        "{failure_counts:?}"
-    );
+    assert!(failure_counts.iter().all(|count| *count >= 180), "{failure_counts:?}");
     assert!(count_failed_comparisons(TYPICAL_NOISE, 5, 5) >= 140);
 }

@@ -7,16 +7,10 @@ use crate::{
 };
 
 /// Unhandled events stay in memory, and a few large commands would exhaust it.
-#[expect(
-    clippy::await_holding_lock,
-    reason = "the service must block meanwhile"
-)]
+#[expect(clippy::await_holding_lock, reason = "the service must block meanwhile")]
 #[tokio::test(start_paused = true)]
 async fn a_service_that_is_many_bytes_behind_holds_back_the_log_but_not_urgent_messages() {
-    let options = Options {
-        events_waiting: 1,
-        ..separate_task_options()
-    };
+    let options = Options { events_waiting: 1, ..separate_task_options() };
     let (parts, disk, transport) = node_parts(Vec::new(), options);
     let blocker = Arc::clone(&parts.protocol);
     let fixture = start_from_parts((parts, disk, transport));
@@ -31,51 +25,30 @@ async fn a_service_that_is_many_bytes_behind_holds_back_the_log_but_not_urgent_m
         run_until_idle().await;
     }
     let record_count_before = fixture.disk.record_count();
-    fixture
-        .completion
-        .durable(GroupId(0), Lsn(record_count_before as u64));
+    fixture.completion.durable(GroupId(0), Lsn(record_count_before as u64));
     let message_id = 1 << 48 | 1 << 32 | 1;
     receive(fixture.node.inbox(), Message::Stored { number: message_id }).await;
     run_until_idle().await;
     let counts_before = fixture.node.counts();
-    assert_eq!(
-        counts_before.events_waiting, 1,
-        "the response to the first call"
-    );
+    assert_eq!(counts_before.events_waiting, 1, "the response to the first call");
     receive(fixture.node.inbox(), Message::Store { number: 8 }).await;
     receive(fixture.node.inbox(), Message::Stored { number: 8 }).await;
     run_until_idle().await;
-    assert_eq!(
-        fixture.disk.record_count(),
-        record_count_before,
-        "log messages wait"
-    );
-    let received_count = fixture
-        .node
-        .counts()
-        .since(&counts_before)
-        .messages_received;
+    assert_eq!(fixture.disk.record_count(), record_count_before, "log messages wait");
+    let received_count = fixture.node.counts().since(&counts_before).messages_received;
     assert_eq!(received_count, 1, "control messages flow");
     drop(blocker_guard);
     assert_eq!(blocked_call.await, Answer::Done(body("block")));
     assert_eq!(reply.await, Answer::Done(body("a")));
-    wait_until("the log makes progress", || {
-        fixture.disk.record_count() > record_count_before
-    })
-    .await;
+    wait_until("the log makes progress", || fixture.disk.record_count() > record_count_before)
+        .await;
 }
 
 /// Otherwise a leader that needs this node would get no response until the whole batch is applied.
-#[expect(
-    clippy::await_holding_lock,
-    reason = "the service must block meanwhile"
-)]
+#[expect(clippy::await_holding_lock, reason = "the service must block meanwhile")]
 #[tokio::test(start_paused = true)]
 async fn a_node_resumes_reading_when_its_service_has_handled_enough_of_a_batch() {
-    let options = Options {
-        events_waiting: 2,
-        ..separate_task_options()
-    };
+    let options = Options { events_waiting: 2, ..separate_task_options() };
     let (parts, disk, transport) = node_parts(Vec::new(), options);
     let blocker = Arc::clone(&parts.protocol);
     let fixture = start_from_parts((parts, disk, transport));
@@ -88,29 +61,22 @@ async fn a_node_resumes_reading_when_its_service_has_handled_enough_of_a_batch()
         run_until_idle().await;
     }
     let record_count_before = fixture.disk.record_count();
-    fixture
-        .completion
-        .durable(GroupId(0), Lsn(record_count_before as u64));
+    fixture.completion.durable(GroupId(0), Lsn(record_count_before as u64));
     for call_number in 1..=2 {
         let message_id = 1 << 48 | 1 << 32 | call_number;
         receive(fixture.node.inbox(), Message::Stored { number: message_id }).await;
     }
     run_until_idle().await;
     receive(fixture.node.inbox(), Message::Store { number: 8 }).await;
-    wait_until("the log makes progress", || {
-        fixture.disk.record_count() > record_count_before
-    })
-    .await;
+    wait_until("the log makes progress", || fixture.disk.record_count() > record_count_before)
+        .await;
     drop(blocker_guard);
     assert_eq!(first_reply.await, Answer::Done(body("a")));
     assert_eq!(second_reply.await, Answer::Done(body("wait")));
 }
 
 /// Tokio has a limited number of blocking threads, and hung services can occupy them all.
-#[expect(
-    clippy::await_holding_lock,
-    reason = "the services must block meanwhile"
-)]
+#[expect(clippy::await_holding_lock, reason = "the services must block meanwhile")]
 #[test]
 fn a_node_whose_service_finds_no_thread_reports_it_and_shuts_down_cleanly() {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -126,9 +92,8 @@ fn a_node_whose_service_finds_no_thread_reports_it_and_shuts_down_cleanly() {
         let blocker_guard = blocker.lock().unwrap_or_else(PoisonError::into_inner);
         let mut hung_nodes = Vec::new();
         for _ in 0..2 {
-            let node = cluster::<Toy>(1, &blocker, &separate_task_options())
-                .expect("starts")
-                .remove(0);
+            let node =
+                cluster::<Toy>(1, &blocker, &separate_task_options()).expect("starts").remove(0);
             let open_call = call(&node, "block");
             wait_until("it is called", || node.counts().calls > 0).await;
             hung_nodes.push((node, open_call));
@@ -156,20 +121,14 @@ fn a_node_whose_service_finds_no_thread_reports_it_and_shuts_down_cleanly() {
 }
 
 /// Services with short batches share a thread. `busy` calls are rejected without using the log.
-#[expect(
-    clippy::await_holding_lock,
-    reason = "the service must block meanwhile"
-)]
+#[expect(clippy::await_holding_lock, reason = "the service must block meanwhile")]
 async fn one_of_many_services_hangs_and_another_responds() {
     let (awake_groups, busy_response) = (AwakeGroups::default(), Answer::Refused(Refusal::Busy));
     let [(hung_node, blocker), (healthy_node, _)] = [(); 2].map(|()| {
         let (parts, ..) = node_parts(Vec::new(), separate_task_options());
         let blocker = Arc::clone(&parts.protocol);
         let service = Toy::service(&parts.protocol, &parts.members, parts.node, parts.boot);
-        let context = Context {
-            among: Some(&awake_groups),
-            ..Context::default()
-        };
+        let context = Context { among: Some(&awake_groups), ..Context::default() };
         let node = start_on(parts, Box::new(service), None, &context);
         (node.expect("starts"), blocker)
     });

@@ -87,10 +87,7 @@ fn a_put_that_was_never_proposed_may_be_repeated() {
     fixture.now = fixture.now + Duration::from_secs(60);
     fixture.complete_read(read_token, 1, &rival_proposal(2, 1, None));
     fixture.out.answers.remove(0);
-    assert_eq!(
-        fixture.take_response(),
-        (id, Answer::Refused(Refusal::Busy))
-    );
+    assert_eq!(fixture.take_response(), (id, Answer::Refused(Refusal::Busy)));
 }
 
 /// The put's node was partitioned, and its client wrote a newer value through another node.
@@ -118,10 +115,7 @@ fn a_put_on_an_unknown_key_is_not_completed_by_an_old_equal_write() {
     let mut fixture = new_fixture(1);
     fixture.call(&put("x"));
     let (token, ..) = fixture.expect_proposal();
-    let identity = Identity {
-        client: ClientId(1),
-        sequence: Sequence(1),
-    };
+    let identity = Identity { client: ClientId(1), sequence: Sequence(1) };
     let old_value =
         Envelope::for_write_after(Version::ZERO, None, NodeId(2), identity, "x".into(), 8)
             .to_bytes();

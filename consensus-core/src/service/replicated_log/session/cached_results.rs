@@ -28,9 +28,7 @@ impl PartialEq for ResultCache {
     fn eq(&self, other: &Self) -> bool {
         self.iter()
             .map(|(sequence, result_range)| (sequence, &self.bytes[result_range]))
-            .eq(other
-                .iter()
-                .map(|(sequence, result_range)| (sequence, &other.bytes[result_range])))
+            .eq(other.iter().map(|(sequence, result_range)| (sequence, &other.bytes[result_range])))
     }
 }
 
@@ -140,9 +138,7 @@ impl ResultCache {
     pub(super) fn find(&self, target_sequence: Sequence) -> Option<&[u8]> {
         let matches_target =
             |sequence| sequence == target_sequence && sequence != Self::EVICTED_SEQUENCE;
-        let (_, result_range) = self
-            .iter()
-            .find(|(sequence, _)| matches_target(*sequence))?;
+        let (_, result_range) = self.iter().find(|(sequence, _)| matches_target(*sequence))?;
         Some(&self.bytes[result_range])
     }
 }

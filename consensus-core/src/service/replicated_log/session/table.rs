@@ -59,10 +59,7 @@ fn hash(client: ClientId) -> u64 {
 
 impl Table {
     pub(super) const fn new() -> Self {
-        Self {
-            partitions: Vec::new(),
-            session_count: 0,
-        }
+        Self { partitions: Vec::new(), session_count: 0 }
     }
 
     pub(super) const fn count(&self) -> usize {
@@ -140,9 +137,8 @@ impl Table {
     /// All sessions, sorted by client.
     pub(super) fn sorted(&self) -> impl Iterator<Item = &Session> {
         let partitions = self.partitions.iter();
-        let mut sessions: Vec<&Session> = partitions
-            .flat_map(|partition| partition.iter_unordered())
-            .collect();
+        let mut sessions: Vec<&Session> =
+            partitions.flat_map(|partition| partition.iter_unordered()).collect();
         sessions.sort_unstable_by_key(|session| session.client);
         sessions.into_iter()
     }
@@ -153,8 +149,6 @@ impl Table {
         let partitions = self.partitions.iter().zip(&other.partitions);
         let unshared_partitions = partitions
             .filter(|(partition, other_partition)| !Arc::ptr_eq(partition, other_partition));
-        unshared_partitions
-            .map(|(partition, _)| partition.len())
-            .sum()
+        unshared_partitions.map(|(partition, _)| partition.len()).sum()
     }
 }

@@ -16,9 +16,7 @@ fn read_call() -> Call {
         id: CallId(1),
         client: ClientId(1),
         sequence: Sequence(1),
-        body: encode(&Operation::Read {
-            keys: one_key_per_shard(),
-        }),
+        body: encode(&Operation::Read { keys: one_key_per_shard() }),
     }
 }
 
@@ -38,16 +36,10 @@ fn shard_requests(requests: &mut Vec<Request>) -> Vec<(u64, ShardRequest)> {
 fn a_read_that_fails_at_one_shard_restarts_at_all_shards() {
     let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
-    let mut out = GatewayOutput {
-        requests: &mut requests,
-        responses: &mut responses,
-    };
+    let mut out = GatewayOutput { requests: &mut requests, responses: &mut responses };
     let mut now = Time::ZERO;
     gateway.call(now, read_call(), &mut out);
-    let locked_reply = || Reply::Found {
-        items: vec![Item::default()],
-        locked: true,
-    };
+    let locked_reply = || Reply::Found { items: vec![Item::default()], locked: true };
     let lock_request_id = loop {
         let sent_requests = shard_requests(out.requests);
         if let [(id, ShardRequest::Transact { .. })] = sent_requests[..] {
@@ -61,11 +53,7 @@ fn a_read_that_fails_at_one_shard_restarts_at_all_shards() {
             gateway.wake(now, &mut out);
         }
     };
-    let transaction = Transaction {
-        coordinator: NodeId(1),
-        boot: Boot(1),
-        sequence: 1,
-    };
+    let transaction = Transaction { coordinator: NodeId(1), boot: Boot(1), sequence: 1 };
     let committed_reply = encode(&Reply::Committed { transaction });
     gateway.on_reply(now, lock_request_id, Some(committed_reply), &mut out);
     let fetch_requests = shard_requests(out.requests);
@@ -76,32 +64,18 @@ fn a_read_that_fails_at_one_shard_restarts_at_all_shards() {
     else {
         panic!("both shards are asked: {fetch_requests:?}");
     };
-    let reply = Reply::Found {
-        items: vec![Item::default()],
-        locked: false,
-    };
-    gateway.on_reply(
-        now,
-        second_request_id,
-        Some(encode(&Reply::Conflict {})),
-        &mut out,
-    );
+    let reply = Reply::Found { items: vec![Item::default()], locked: false };
+    gateway.on_reply(now, second_request_id, Some(encode(&Reply::Conflict {})), &mut out);
     gateway.on_reply(now, first_request_id, Some(encode(&reply)), &mut out);
     assert!(out.responses.is_empty(), "half of it is no answer");
     now = gateway.next_deadline().expect("it goes on");
     gateway.wake(now, &mut out);
-    assert!(matches!(
-        shard_requests(out.requests)[..],
-        [(_, ShardRequest::Transact { .. })]
-    ));
+    assert!(matches!(shard_requests(out.requests)[..], [(_, ShardRequest::Transact { .. })]));
 }
 
 /// A call that writes 200 kB.
 fn large_write_call(client: ClientId) -> Call {
-    let put = Step::Put {
-        key: "key".into(),
-        value: vec![7; 200_000].into(),
-    };
+    let put = Step::Put { key: "key".into(), value: vec![7; 200_000].into() };
     Call {
         id: CallId(1),
         client,
@@ -110,11 +84,7 @@ fn large_write_call(client: ClientId) -> Call {
     }
 }
 
-const TRANSACTION: Transaction = Transaction {
-    coordinator: NodeId(1),
-    boot: Boot(1),
-    sequence: 1,
-};
+const TRANSACTION: Transaction = Transaction { coordinator: NodeId(1), boot: Boot(1), sequence: 1 };
 
 /// On a link of 1 Mbit/s each request takes 1.6 s, and queues behind earlier ones.
 #[test]
@@ -122,10 +92,7 @@ fn a_large_transaction_completes_over_a_slow_link() {
     const REQUEST_TRANSFER_TIME: Duration = Duration::from_millis(1_600);
     let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
-    let mut out = GatewayOutput {
-        requests: &mut requests,
-        responses: &mut responses,
-    };
+    let mut out = GatewayOutput { requests: &mut requests, responses: &mut responses };
     let transaction = TRANSACTION;
     let committed_reply = encode(&Reply::Committed { transaction });
     let (mut now, mut link_free_at, mut sent_count) = (Time::ZERO, Time::ZERO, 0);
@@ -138,9 +105,8 @@ fn a_large_transaction_completes_over_a_slow_link() {
             sent_count += 1;
         }
         let next_deadline = gateway.next_deadline().expect("it waits for an answer");
-        let arrival = arrivals
-            .first_entry()
-            .filter(|first_arrival| *first_arrival.key() <= next_deadline);
+        let arrival =
+            arrivals.first_entry().filter(|first_arrival| *first_arrival.key() <= next_deadline);
         if let Some((arrives_at, id)) = arrival.map(|first_arrival| first_arrival.remove_entry()) {
             now = arrives_at;
             gateway.on_reply(now, id, Some(committed_reply.clone()), &mut out);
@@ -162,20 +128,14 @@ fn a_large_transaction_completes_over_a_slow_link() {
 fn only_the_first_resend_of_a_large_transaction_is_prompt() {
     let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
-    let mut out = GatewayOutput {
-        requests: &mut requests,
-        responses: &mut responses,
-    };
+    let mut out = GatewayOutput { requests: &mut requests, responses: &mut responses };
     gateway.call(Time::ZERO, large_write_call(ClientId(1)), &mut out);
     let second_send_at = gateway.next_deadline().expect("it asks again");
     assert_eq!(second_send_at, Time::ZERO + RESEND_TIMEOUT);
     gateway.wake(second_send_at, &mut out);
     assert_eq!(shard_requests(out.requests).len(), 2);
     let third_send_at = gateway.next_deadline().expect("it asks again");
-    assert!(
-        third_send_at > second_send_at + RESEND_TIMEOUT * 10,
-        "{third_send_at}"
-    );
+    assert!(third_send_at > second_send_at + RESEND_TIMEOUT * 10, "{third_send_at}");
     // The shard's host has crashed, and another machine has taken over.
     let target_shard = shard_of(b"key", SHARD_COUNT);
     gateway.on_shard_restarted(second_send_at, NodeId(3 - target_shard.0), &mut out);
@@ -189,10 +149,7 @@ fn only_the_first_resend_of_a_large_transaction_is_prompt() {
 fn a_write_without_a_session_holds_a_slot_until_it_has_a_result() {
     let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
-    let mut out = GatewayOutput {
-        requests: &mut requests,
-        responses: &mut responses,
-    };
+    let mut out = GatewayOutput { requests: &mut requests, responses: &mut responses };
     let begin_call = |gateway: &mut Gateway, id, out: &mut GatewayOutput<'_>| {
         let id = CallId(id);
         let call = large_write_call(ClientId(0));
@@ -201,12 +158,9 @@ fn a_write_without_a_session_holds_a_slot_until_it_has_a_result() {
     let sent_slots = |out: &mut GatewayOutput<'_>| {
         let sent_requests = shard_requests(out.requests).into_iter();
         let sent_requests = sent_requests.map(|(id, request)| match request {
-            ShardRequest::Transact {
-                client: ClientId(0),
-                sequence,
-                call,
-                ..
-            } => (id, sequence.0, call),
+            ShardRequest::Transact { client: ClientId(0), sequence, call, .. } => {
+                (id, sequence.0, call)
+            }
             other => panic!("no call without a session: {other:?}"),
         });
         sent_requests.collect::<Vec<_>>()
@@ -214,11 +168,7 @@ fn a_write_without_a_session_holds_a_slot_until_it_has_a_result() {
     begin_call(&mut gateway, 1, &mut out);
     begin_call(&mut gateway, 2, &mut out);
     let first_batch = sent_slots(&mut out);
-    let [
-        (request_id, 1, first_call_number),
-        (_, 2, second_call_number),
-    ] = first_batch[..]
-    else {
+    let [(request_id, 1, first_call_number), (_, 2, second_call_number)] = first_batch[..] else {
         panic!("they are two: {first_batch:?}");
     };
     let now = gateway.next_deadline().expect("it asks again");
@@ -253,16 +203,10 @@ fn a_write_without_a_session_holds_a_slot_until_it_has_a_result() {
 fn a_read_round_uses_the_first_reply_of_each_shard() {
     let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
-    let mut out = GatewayOutput {
-        requests: &mut requests,
-        responses: &mut responses,
-    };
+    let mut out = GatewayOutput { requests: &mut requests, responses: &mut responses };
     let reply = || {
         let items = vec![Item::default()];
-        encode(&Reply::Found {
-            items,
-            locked: false,
-        })
+        encode(&Reply::Found { items, locked: false })
     };
     let mut now = Time::ZERO;
     gateway.call(now, read_call(), &mut out);
@@ -277,11 +221,7 @@ fn a_read_round_uses_the_first_reply_of_each_shard() {
         assert_eq!(shard_requests(out.requests).len(), 2);
         now = gateway.next_deadline().expect("it asks again");
         gateway.wake(now, &mut out);
-        assert_eq!(
-            shard_requests(out.requests).len(),
-            1,
-            "the first shard has answered"
-        );
+        assert_eq!(shard_requests(out.requests).len(), 1, "the first shard has answered");
         assert!(out.responses.is_empty(), "half of it is no answer");
         gateway.on_reply(now, second_request_id, Some(reply()), &mut out);
     }
@@ -295,14 +235,8 @@ fn a_read_round_uses_the_first_reply_of_each_shard() {
 fn a_burst_of_large_transactions_is_rejected() {
     let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
-    let mut out = GatewayOutput {
-        requests: &mut requests,
-        responses: &mut responses,
-    };
-    let call = |id| Call {
-        id: CallId(id),
-        ..large_write_call(ClientId(0))
-    };
+    let mut out = GatewayOutput { requests: &mut requests, responses: &mut responses };
+    let call = |id| Call { id: CallId(id), ..large_write_call(ClientId(0)) };
     for id in 1..=336 {
         gateway.call(Time::ZERO, call(id), &mut out);
     }
@@ -318,10 +252,7 @@ fn a_burst_of_large_transactions_is_rejected() {
 fn a_transaction_resent_to_a_new_host_is_never_reported_as_rejected() {
     let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
-    let mut out = GatewayOutput {
-        requests: &mut requests,
-        responses: &mut responses,
-    };
+    let mut out = GatewayOutput { requests: &mut requests, responses: &mut responses };
     let mut now = Time::ZERO;
     gateway.call(now, large_write_call(ClientId(1)), &mut out);
     assert_eq!(shard_requests(out.requests).len(), 1);

@@ -3,13 +3,7 @@
 use super::{calls::TRACKED_CALLS_MAX, *};
 
 fn submit(hosted_shard: &mut HostedShard, call_number: u64, request_id: u64) -> Vec<Request> {
-    submit_from(
-        hosted_shard,
-        NodeId(1),
-        ClientId(call_number.into()),
-        call_number,
-        request_id,
-    )
+    submit_from(hosted_shard, NodeId(1), ClientId(call_number.into()), call_number, request_id)
 }
 
 fn submit_from(
@@ -28,10 +22,7 @@ fn submit_from(
         age: 0,
         steps,
     };
-    let requester = Requester {
-        machine,
-        id: request_id,
-    };
+    let requester = Requester { machine, id: request_id };
     let mut requests = Vec::new();
     hosted_shard.on_request(requester, kv::encode(&request), &mut requests);
     requests
@@ -42,10 +33,7 @@ fn recovered_shard() -> HostedShard {
     let mut requests = Vec::new();
     let limits = Limits::default();
     let mut hosted_shard = HostedShard::new(NodeId(1), 1, Boot(1), &limits, &mut requests);
-    let in_doubt_event = Event::InDoubt {
-        token: Token(1),
-        transactions: Vec::new(),
-    };
+    let in_doubt_event = Event::InDoubt { token: Token(1), transactions: Vec::new() };
     hosted_shard.on_event(in_doubt_event, &mut requests);
     hosted_shard
 }
@@ -64,11 +52,7 @@ fn calls_from_a_new_disk_are_not_duplicates_of_calls_from_the_old_disk() {
             steps: alloc::vec![Step::Delete { key: "key".into() }],
         };
         let (machine, mut requests) = (NodeId(1), Vec::new());
-        hosted_shard.on_request(
-            Requester { machine, id: 2 },
-            kv::encode(&request),
-            &mut requests,
-        );
+        hosted_shard.on_request(Requester { machine, id: 2 }, kv::encode(&request), &mut requests);
         matches!(requests[..], [Request::Node { .. }])
     };
     assert_eq!([submit(0), submit(0), submit(77)], [true, false, true]);
@@ -80,14 +64,7 @@ fn a_call_without_a_session_begins_one_transaction() {
     let mut hosted_shard = recovered_shard();
     let mut submit = |machine, call_number, request_id| {
         let (machine, no_session) = (NodeId(machine), ClientId(0));
-        submit_from(
-            &mut hosted_shard,
-            machine,
-            no_session,
-            call_number,
-            request_id,
-        )
-        .len()
+        submit_from(&mut hosted_shard, machine, no_session, call_number, request_id).len()
     };
     assert_eq!([submit(1, 1, 2), submit(1, 1, 3)], [1, 0]);
     assert_eq!(submit(2, 1, 2), 1, "another machine's");
@@ -100,10 +77,8 @@ fn a_call_gets_its_reply_after_more_later_calls_than_the_shard_tracks() {
     let mut hosted_shard = recovered_shard();
     let call_count = TRACKED_CALLS_MAX as u64 + 1;
     let first_requests = submit(&mut hosted_shard, 1, 1);
-    let Some(Request::Node {
-        request: atomic_commit::Request::Begin { token, .. },
-        ..
-    }) = first_requests.first()
+    let Some(Request::Node { request: atomic_commit::Request::Begin { token, .. }, .. }) =
+        first_requests.first()
     else {
         panic!("not begun: {first_requests:?}");
     };
@@ -111,26 +86,14 @@ fn a_call_gets_its_reply_after_more_later_calls_than_the_shard_tracks() {
         assert_eq!(submit(&mut hosted_shard, call_number, call_number).len(), 1)
     });
     let retry_id = call_count + 1;
-    assert_eq!(
-        submit(&mut hosted_shard, 1, retry_id),
-        [],
-        "it is under way"
-    );
+    assert_eq!(submit(&mut hosted_shard, 1, retry_id), [], "it is under way");
     assert_eq!(submit(&mut hosted_shard, 1, 1), [], "overtaken");
 
-    let transaction = Transaction {
-        coordinator: NodeId(1),
-        boot: Boot(1),
-        sequence: 1,
-    };
+    let transaction = Transaction { coordinator: NodeId(1), boot: Boot(1), sequence: 1 };
     let token = *token;
     let started_event = Event::Started { token, transaction };
-    let ended_event = Event::Ended {
-        token,
-        transaction,
-        outcome: Outcome::Commit,
-        reason: AbortReason::None,
-    };
+    let ended_event =
+        Event::Ended { token, transaction, outcome: Outcome::Commit, reason: AbortReason::None };
     let mut requests = Vec::new();
     hosted_shard.on_event(started_event, &mut requests);
     hosted_shard.on_event(ended_event, &mut requests);
@@ -146,16 +109,11 @@ fn a_call_gets_its_reply_after_more_later_calls_than_the_shard_tracks() {
 fn a_shard_rejects_keys_of_other_shards() {
     let key_of = |shard| {
         let mut keys = (0..=u8::MAX).map(|byte| Bytes::copy_from_slice(&[byte]));
-        keys.find(|key| shard_of(key, 2) == NodeId(shard))
-            .expect("every shard has keys")
+        keys.find(|key| shard_of(key, 2) == NodeId(shard)).expect("every shard has keys")
     };
     let (own_key, foreign_key) = (key_of(1), key_of(2));
     let reason = Bytes::from_static(refusal::WRONG_SHARD);
-    let transaction = Transaction {
-        coordinator: NodeId(2),
-        boot: Boot(1),
-        sequence: 1,
-    };
+    let transaction = Transaction { coordinator: NodeId(2), boot: Boot(1), sequence: 1 };
     for (key, is_foreign) in [(own_key.clone(), false), (foreign_key, true)] {
         let mut hosted_shard = recovered_shard();
         hosted_shard.shard_count = 2;
@@ -174,34 +132,19 @@ fn a_shard_rejects_keys_of_other_shards() {
             },
         ];
         let reason = reason.clone();
-        let rejection = kv::encode(&Reply::Refused {
-            reason: reason.clone(),
-        });
+        let rejection = kv::encode(&Reply::Refused { reason: reason.clone() });
         for (id, request) in (1..).zip(shard_requests) {
             let (machine, mut requests) = (NodeId(2), Vec::new());
-            hosted_shard.on_request(
-                Requester { machine, id },
-                kv::encode(&request),
-                &mut requests,
-            );
+            hosted_shard.on_request(Requester { machine, id }, kv::encode(&request), &mut requests);
             let is_rejected =
                 matches!(&requests[..], [Request::Answer { body, .. }] if *body == rejection);
             assert_eq!(is_rejected, is_foreign, "{request:?}: {requests:?}");
         }
-        let work = Work::encode(&Work {
-            age: 0,
-            call: None,
-            steps,
-            rejection: None,
-        });
+        let work = Work::encode(&Work { age: 0, call: None, steps, rejection: None });
         let mut requests = Vec::new();
         hosted_shard.on_event(Event::Prepare { transaction, work }, &mut requests);
-        let [
-            Request::Node {
-                request: atomic_commit::Request::Vote { vote, .. },
-                ..
-            },
-        ] = &requests[..]
+        let [Request::Node { request: atomic_commit::Request::Vote { vote, .. }, .. }] =
+            &requests[..]
         else {
             panic!("{requests:?}");
         };

@@ -6,29 +6,19 @@ const CALL: CallId = CallId(7);
 const THIRD_NODE: NodeId = NodeId(3);
 
 fn member(node: u16, disk: u128) -> Member {
-    Member {
-        node: NodeId(node),
-        disk: DiskId(disk),
-        context: Bytes::new(),
-    }
+    Member { node: NodeId(node), disk: DiskId(disk), context: Bytes::new() }
 }
 
 /// Machines 1 and 2 vote. The third has a disk and perhaps a vote, or is removed.
 fn membership(index: u64, third_machine: Option<(u128, bool)>) -> Group {
-    let mut members = Membership {
-        voters: vec![member(1, 0), member(2, 0)],
-        ..Membership::default()
-    };
+    let mut members =
+        Membership { voters: vec![member(1, 0), member(2, 0)], ..Membership::default() };
     match third_machine {
         Some((disk, true)) => members.voters.push(member(3, disk)),
         Some((disk, false)) => members.learners.push(member(3, disk)),
         None => {}
     }
-    Group {
-        index: Index(index),
-        members,
-        is_settled: true,
-    }
+    Group { index: Index(index), members, is_settled: true }
 }
 
 /// The first of three machines with two shards.
@@ -57,10 +47,8 @@ impl Machine {
         &mut self,
         action: impl FnOnce(&mut MembershipManager, Time, &mut Gateway, &mut GatewayOutput<'_>),
     ) {
-        let mut out = GatewayOutput {
-            requests: &mut self.requests,
-            responses: &mut self.responses,
-        };
+        let mut out =
+            GatewayOutput { requests: &mut self.requests, responses: &mut self.responses };
         action(&mut self.manager, self.now, &mut self.gateway, &mut out);
         self.manager.wake(self.now, &mut self.gateway, &mut out);
     }
@@ -72,11 +60,7 @@ impl Machine {
     }
 
     fn reply_to(&mut self, request_id: u64, shard: u16, Group { index, members, .. }: Group) {
-        let body = encode(&Reply::Members {
-            shard: NodeId(shard),
-            index,
-            members,
-        });
+        let body = encode(&Reply::Members { shard: NodeId(shard), index, members });
         self.with_manager(|manager, now, _, out| manager.on_reply(now, request_id, &body, out));
     }
 
@@ -106,19 +90,12 @@ fn a_change_is_applied_once_and_completes_when_all_shards_reflect_it() {
     let mut machine = Machine::new();
     machine.start_change(vec![MemberChange::Remove(THIRD_NODE)]);
     machine.reply(1, membership(0, Some((0, true))));
-    assert_eq!(
-        machine.take_change_requests(),
-        [],
-        "the second shard may refuse it"
-    );
+    assert_eq!(machine.take_change_requests(), [], "the second shard may refuse it");
     machine.reply(2, membership(9, None));
     assert_eq!(machine.take_change_requests(), [(1, 0)]);
     machine.now = machine.now + RESEND_TIMEOUT;
     machine.reply(1, membership(0, Some((0, true))));
-    assert_eq!(
-        (machine.take_change_requests(), machine.responses.len()),
-        (vec![(1, 0)], 0)
-    );
+    assert_eq!((machine.take_change_requests(), machine.responses.len()), (vec![(1, 0)], 0));
     machine.reply(1, membership(4, None));
     let expected_response = Answer::Done(Manage::encode_change_index(Index(13)));
     assert_eq!(
@@ -134,23 +111,14 @@ fn a_change_that_one_shard_rejects_is_applied_by_none() {
     machine.start_change(vec![MemberChange::AddLearner(member(3, 5))]);
     machine.reply(1, membership(4, None));
     machine.reply(2, membership(0, Some((0, true))));
-    assert_eq!(
-        (machine.take_change_requests(), &machine.responses[..]),
-        (vec![], &rejection[..])
-    );
+    assert_eq!((machine.take_change_requests(), &machine.responses[..]), (vec![], &rejection[..]));
     for changes in [
         vec![MemberChange::AddLearner(member(4, 5))],
-        vec![
-            MemberChange::Demote(THIRD_NODE),
-            MemberChange::Remove(THIRD_NODE),
-        ],
+        vec![MemberChange::Demote(THIRD_NODE), MemberChange::Remove(THIRD_NODE)],
     ] {
         let mut machine = Machine::new();
         machine.start_change(changes);
-        assert_eq!(
-            (machine.requests, &machine.responses[..]),
-            (vec![], &rejection[..])
-        );
+        assert_eq!((machine.requests, &machine.responses[..]), (vec![], &rejection[..]));
     }
 }
 
@@ -193,22 +161,12 @@ fn the_combined_role_and_disk_require_all_shards_to_agree() {
         (None, Some((5, false)), Some((0, false))),
         (Some((5, true)), Some((5, false)), Some((5, false))),
         (Some((5, true)), Some((5, true)), Some((5, true))),
-        (
-            Some((5, true)),
-            Some((6, false)),
-            Some((AMBIGUOUS_DISK.0, false)),
-        ),
+        (Some((5, true)), Some((6, false)), Some((AMBIGUOUS_DISK.0, false))),
     ] {
         let mut manager = Machine::new().manager;
-        assert_eq!(
-            manager.update_membership(NodeId(1), membership(2, first_listing)),
-            None
-        );
+        assert_eq!(manager.update_membership(NodeId(1), membership(2, first_listing)), None);
         let is_settled = first_listing == second_listing;
-        let expected = Group {
-            is_settled,
-            ..membership(5, expected)
-        };
+        let expected = Group { is_settled, ..membership(5, expected) };
         assert_eq!(
             manager.update_membership(NodeId(2), membership(3, second_listing)),
             Some(expected)

@@ -44,8 +44,7 @@ impl Encoder {
         let value_bytes = item.value.as_ref().map_or(0, Bytes::len);
         if value_bytes >= SHARED_VALUE_BYTES_MIN {
             let end = self.buffer.len();
-            self.large_values
-                .push((key.clone(), end - value_bytes..end));
+            self.large_values.push((key.clone(), end - value_bytes..end));
         }
     }
 
@@ -67,9 +66,7 @@ impl Encoder {
         let buffer = Bytes::from(self.buffer);
         // A key's last occurrence is its current value. If that is small, no occurrence has its length.
         for (key, value_range) in self.large_values {
-            if let Some(Item {
-                value: Some(value), ..
-            }) = items.get_mut(&key)
+            if let Some(Item { value: Some(value), .. }) = items.get_mut(&key)
                 && value.len() == value_range.len()
             {
                 *value = buffer.slice(value_range);
@@ -134,17 +131,11 @@ impl Store {
             }
         });
         let committed_bytes = self.bytes_since_checkpoint
-            - core::mem::replace(
-                &mut encoder.log_bytes_at_last_step,
-                self.bytes_since_checkpoint,
-            );
+            - core::mem::replace(&mut encoder.log_bytes_at_last_step, self.bytes_since_checkpoint);
         let budget_bytes =
             step_bytes.saturating_add(committed_bytes.saturating_mul(BYTES_PER_COMMITTED_BYTE));
         let step_end_offset = encoder.buffer.len().saturating_add(budget_bytes);
-        let lower_bound = encoder
-            .last_encoded_key
-            .take()
-            .map_or(Bound::Unbounded, Bound::Excluded);
+        let lower_bound = encoder.last_encoded_key.take().map_or(Bound::Unbounded, Bound::Excluded);
         for (key, item) in self.items.range((lower_bound, Bound::Unbounded)) {
             encoder.push(key, item);
             if encoder.buffer.len() >= step_end_offset {
@@ -160,11 +151,8 @@ impl Store {
             self.previous_applied_transactions = core::mem::take(&mut self.applied_transactions);
         }
         let checkpoint = encoder.finish(&mut self.items);
-        (
-            self.bytes_since_checkpoint,
-            self.postponed_until_bytes,
-            self.last_checkpoint_bytes,
-        ) = (0, 0, checkpoint.len());
+        (self.bytes_since_checkpoint, self.postponed_until_bytes, self.last_checkpoint_bytes) =
+            (0, 0, checkpoint.len());
         Some(checkpoint)
     }
 }

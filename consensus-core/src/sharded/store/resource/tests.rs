@@ -2,18 +2,11 @@ use super::*;
 use crate::{Boot, NodeId};
 
 fn empty_store(checkpoint_every: usize) -> Store {
-    Store::new(&Limits {
-        checkpoint_every,
-        ..Limits::default()
-    })
+    Store::new(&Limits { checkpoint_every, ..Limits::default() })
 }
 
 fn transaction(sequence: u64) -> Transaction {
-    Transaction {
-        coordinator: NodeId(1),
-        boot: Boot(1),
-        sequence,
-    }
+    Transaction { coordinator: NodeId(1), boot: Boot(1), sequence }
 }
 
 /// The vote on the first call of a client whose ID is the transaction's number.
@@ -53,47 +46,21 @@ fn only_recent_locked_reads_are_retained() {
     let mut store = empty_store(usize::MAX);
     let key = Bytes::from("key");
     let large_value = Bytes::from(alloc::vec![0; LOCKED_READ_BYTES_MAX / 4]);
-    store.items.insert(
-        key.clone(),
-        Item {
-            version: None,
-            value: Some(large_value.clone()),
-        },
-    );
+    store.items.insert(key.clone(), Item { version: None, value: Some(large_value.clone()) });
     let mut locked_read_owners_after = |sequence, steps: Vec<Step>| {
-        let work = Work {
-            age: 0,
-            call: None,
-            steps,
-            rejection: None,
-        };
+        let work = Work { age: 0, call: None, steps, rejection: None };
         let mut votes = Votes::new();
         store.prepare(transaction(sequence), work.encode(), &mut votes);
         store.abort(transaction(sequence), &mut votes);
-        store
-            .locked_reads
-            .iter()
-            .map(|locked_read| locked_read.owner)
-            .collect::<Vec<_>>()
+        store.locked_reads.iter().map(|locked_read| locked_read.owner).collect::<Vec<_>>()
     };
-    let (read_step, write_step) = (
-        Step::Lock { key: key.clone() },
-        Step::Put {
-            key,
-            value: large_value,
-        },
-    );
-    assert_eq!(
-        locked_read_owners_after(1, alloc::vec![read_step.clone(), write_step]),
-        []
-    );
+    let (read_step, write_step) =
+        (Step::Lock { key: key.clone() }, Step::Put { key, value: large_value });
+    assert_eq!(locked_read_owners_after(1, alloc::vec![read_step.clone(), write_step]), []);
     for sequence in 2..=6 {
         locked_read_owners_after(sequence, alloc::vec![read_step.clone()]);
     }
-    assert_eq!(
-        locked_read_owners_after(7, alloc::vec![read_step]),
-        [4, 5, 6, 7].map(transaction)
-    );
+    assert_eq!(locked_read_owners_after(7, alloc::vec![read_step]), [4, 5, 6, 7].map(transaction));
 }
 
 #[test]
@@ -126,14 +93,9 @@ fn the_result_of_a_transaction_that_waited_long_is_remembered() {
 fn a_stored_item_does_not_pin_its_source_buffer() {
     let mut store = empty_store(1);
     let keys = ["deleted", "short"].map(Bytes::from);
-    let put = |key: &Bytes, value: Vec<u8>| Step::Put {
-        key: key.clone(),
-        value: value.into(),
-    };
-    let steps = alloc::vec![
-        put(&keys[0], alloc::vec![7; 1 << 20]),
-        put(&keys[1], alloc::vec![7; 5_000]),
-    ];
+    let put = |key: &Bytes, value: Vec<u8>| Step::Put { key: key.clone(), value: value.into() };
+    let steps =
+        alloc::vec![put(&keys[0], alloc::vec![7; 1 << 20]), put(&keys[1], alloc::vec![7; 5_000]),];
     let put_redo = prepare_steps(&mut store, 1, steps);
     store.commit(transaction(1), put_redo.clone(), &mut Votes::new());
     let key = keys[0].clone();
@@ -167,15 +129,11 @@ fn appending_to_many_long_values_at_once_is_refused() {
     }
     let append_steps = |keys: &[Bytes]| {
         // Append to each key twice: only the final value counts.
-        let steps = keys.iter().chain(keys).map(|key| Step::Append {
-            key: key.clone(),
-            value: "x".into(),
-        });
+        let steps =
+            keys.iter().chain(keys).map(|key| Step::Append { key: key.clone(), value: "x".into() });
         steps.collect::<Vec<_>>()
     };
-    let rejection = Vote::No {
-        reason: refusal::TOO_LARGE.into(),
-    };
+    let rejection = Vote::No { reason: refusal::TOO_LARGE.into() };
     assert_eq!(vote(&mut store, 1, append_steps(&keys)), rejection);
     let redo = prepare_steps(&mut store, 2, append_steps(&keys[..7]));
     store.commit(transaction(2), redo, &mut Votes::new());
@@ -207,22 +165,13 @@ fn checkpoints_of_a_large_state_take_fewer_bytes_than_the_commits_between_them()
         let value = value.clone();
         let redo = prepare_steps(&mut store, sequence, alloc::vec![Step::Put { key, value }]);
         store.commit(transaction(sequence), redo, &mut Votes::new());
-        checkpoints.extend(
-            store
-                .checkpoint()
-                .map(|checkpoint| (sequence, checkpoint.len())),
-        );
+        checkpoints.extend(store.checkpoint().map(|checkpoint| (sequence, checkpoint.len())));
     }
     // From here on the state has its full size.
     checkpoints.retain(|(sequence, _)| *sequence > 500);
-    let checkpoint_bytes: usize = checkpoints
-        .iter()
-        .map(|(_, checkpoint_bytes)| checkpoint_bytes)
-        .sum();
-    assert!(
-        checkpoints.len() >= 2 && checkpoint_bytes < 1_000 * value.len(),
-        "{checkpoints:?}"
-    );
+    let checkpoint_bytes: usize =
+        checkpoints.iter().map(|(_, checkpoint_bytes)| checkpoint_bytes).sum();
+    assert!(checkpoints.len() >= 2 && checkpoint_bytes < 1_000 * value.len(), "{checkpoints:?}");
 }
 
 /// So a log replays identically under every policy, including those of earlier releases.
@@ -232,17 +181,10 @@ fn replay_does_not_consult_the_lock_policy() {
     let keys = [Bytes::from("key")];
     let redo_of_put = |sequence: u64| {
         let (key, value) = (keys[0].clone(), sequence.to_string().into());
-        prepare_steps(
-            &mut empty_store(1),
-            sequence,
-            alloc::vec![Step::Put { key, value }],
-        )
+        prepare_steps(&mut empty_store(1), sequence, alloc::vec![Step::Put { key, value }])
     };
     for policy in [NoWait, WaitDie, WoundWait] {
-        let mut store = Store::new(&Limits {
-            policy,
-            ..Limits::default()
-        });
+        let mut store = Store::new(&Limits { policy, ..Limits::default() });
         let mut votes = Votes::new();
         store.commit(transaction(1), redo_of_put(1), &mut votes);
         store.commit(transaction(2), redo_of_put(2), &mut votes);
@@ -271,22 +213,14 @@ fn a_checkpoint_in_steps_restores_the_state_at_its_last_step() {
         }
         step_count += 1;
         // Old and new keys on both sides of the cursor, and one key repeatedly.
-        put(
-            &mut store,
-            1_000 + 2 * step_count,
-            step_count * 617 % 2_100,
-            10,
-        );
+        put(&mut store, 1_000 + 2 * step_count, step_count * 617 % 2_100, 10);
         put(&mut store, 1_001 + 2 * step_count, 2, 10);
     };
     assert!((50..200).contains(&step_count), "{step_count} steps");
     let mut restored_store = empty_store(1);
     restored_store.restore(checkpoint);
     assert!(restored_store.items == store.items);
-    assert_eq!(
-        restored_store.checkpoint_effect().0,
-        store.checkpoint_effect().0
-    );
+    assert_eq!(restored_store.checkpoint_effect().0, store.checkpoint_effect().0);
 }
 
 #[test]
@@ -323,11 +257,7 @@ fn large_checkpoints_are_staggered_and_wait_for_a_stable_leader() {
     assert_eq!(write_then_check_due(&mut store, 5), [false; 3]);
     assert_eq!(write_then_check_due(&mut store, 5), [true; 3]);
     assert!(store.checkpoint().is_some());
-    assert_eq!(
-        write_then_check_due(&mut store, 140),
-        [false; 3],
-        "only the first is early"
-    );
+    assert_eq!(write_then_check_due(&mut store, 140), [false; 3], "only the first is early");
 }
 
 #[test]

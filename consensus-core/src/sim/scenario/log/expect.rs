@@ -48,10 +48,9 @@ impl LogWords {
                 .and_then(|log_index| self.expect_committed(log_index, text, at_node)),
             ["nothing", "committed", "at", index_text] => parse_index(index_text)
                 .and_then(|log_index| self.expect_uncommitted(log_index, at_node)),
-            ["told", text] => ensure(
-                self.find_committed(text, at_node).is_some(),
-                "it was not told",
-            ),
+            ["told", text] => {
+                ensure(self.find_committed(text, at_node).is_some(), "it was not told")
+            }
             ["not", "told", text] => match self.find_committed(text, at_node) {
                 None => Ok(()),
                 Some((log_index, node)) => {
@@ -68,10 +67,7 @@ impl LogWords {
     }
 
     fn expect_sending(&self, from: &str, to: &str, index_text: &str) -> Result<(), String> {
-        let (link, log_index) = (
-            (parse_node(from)?, parse_node(to)?),
-            parse_index(index_text)?,
-        );
+        let (link, log_index) = ((parse_node(from)?, parse_node(to)?), parse_index(index_text)?);
         match self.snapshots_to_send.get(&link) {
             Some(actual_index) if *actual_index == log_index => Ok(()),
             Some(actual_index) => Err(format!("it was told to send one at {actual_index}")),
@@ -99,9 +95,7 @@ impl LogWords {
                 }
             }
         }
-        was_reported
-            .then_some(())
-            .ok_or_else(|| "nobody was told anything there".to_string())
+        was_reported.then_some(()).ok_or_else(|| "nobody was told anything there".to_string())
     }
 
     fn expect_uncommitted(&self, index: Index, at_node: Option<NodeId>) -> Result<(), String> {
@@ -119,12 +113,9 @@ impl LogWords {
     /// The first entry with this text that was reported as committed, at node `at_node` or
     /// anywhere.
     fn find_committed(&self, text: &str, at_node: Option<NodeId>) -> Option<(Index, NodeId)> {
-        let reported_entry = self
-            .committed_texts
-            .iter()
-            .find(|((_, node), actual_text)| {
-                matches_text(actual_text, text) && at_node.is_none_or(|at_node| at_node == *node)
-            });
+        let reported_entry = self.committed_texts.iter().find(|((_, node), actual_text)| {
+            matches_text(actual_text, text) && at_node.is_none_or(|at_node| at_node == *node)
+        });
         reported_entry.map(|(key, _)| *key)
     }
 
@@ -177,28 +168,21 @@ impl LogWords {
         if let Ok(log_index) = parse_index(target) {
             return expect_last_reported(&self.read_indexes, node, &log_index);
         }
-        let (log_index, _) = self
-            .find_committed(target, None)
-            .ok_or("nobody was told that")?;
+        let (log_index, _) = self.find_committed(target, None).ok_or("nobody was told that")?;
         match self.read_indexes.get(&node) {
             Some(read_index) if *read_index >= log_index => Ok(()),
-            Some(read_index) => Err(format!(
-                "it reads at {read_index}, and {target} stands at {log_index}"
-            )),
+            Some(read_index) => {
+                Err(format!("it reads at {read_index}, and {target} stands at {log_index}"))
+            }
             None => Err("it was told nothing".to_string()),
         }
     }
 
     fn expect_members(&self, expected_names: &[&str], at_node: NodeId) -> Result<(), String> {
-        let members = self
-            .reported_members
-            .get(&at_node)
-            .ok_or("it was told nothing")?;
+        let members = self.reported_members.get(&at_node).ok_or("it was told nothing")?;
         let voters = members.voters.iter().map(|member| node_name(member.node));
-        let learners = members
-            .learners
-            .iter()
-            .map(|member| format!("({})", node_name(member.node)));
+        let learners =
+            members.learners.iter().map(|member| format!("({})", node_name(member.node)));
         let separator = (!members.outgoing.is_empty()).then(|| "+".to_string());
         let outgoing = members.outgoing.iter().map(|member| node_name(member.node));
         let joint_names = separator.into_iter().chain(outgoing);
@@ -244,15 +228,10 @@ mod tests {
         let mut words = LogWords::default();
         let holds = |words: &LogWords, expectation: &str| {
             let expectation: Vec<&str> = expectation.split(' ').collect();
-            words
-                .check(&expectation)
-                .expect("it is an expectation")
-                .is_ok()
+            words.check(&expectation).expect("it is an expectation").is_ok()
         };
         for leader in [Some(NodeId(2)), None] {
-            words
-                .reported_leaders
-                .insert(NodeId(1), (Epoch::ZERO, leader));
+            words.reported_leaders.insert(NodeId(1), (Epoch::ZERO, leader));
             assert_eq!(holds(&words, "leader b"), leader.is_some());
             assert_eq!(holds(&words, "leader not a"), leader.is_some());
             assert_eq!(holds(&words, "leader nobody"), leader.is_none());

@@ -160,11 +160,7 @@ impl LogWords {
         let leadership_claim = |(node, (epoch, leader)): (&NodeId, &(Epoch, Option<NodeId>))| {
             (*leader == Some(*node)).then_some((*epoch, *node))
         };
-        let newest_claim = self
-            .reported_leaders
-            .iter()
-            .filter_map(leadership_claim)
-            .max();
+        let newest_claim = self.reported_leaders.iter().filter_map(leadership_claim).max();
         newest_claim
             .map(|(_, node)| node)
             .ok_or_else(|| "nobody was told that it leads".to_string())
@@ -179,9 +175,7 @@ impl LogWords {
         Ok(match (verb, arguments) {
             ("propose", [_, ..]) => {
                 let mut commands = Commands::default();
-                arguments
-                    .iter()
-                    .for_each(|word| commands.push(word.as_bytes()));
+                arguments.iter().for_each(|word| commands.push(word.as_bytes()));
                 let token = Some(self.new_token(node));
                 Request::Propose { token, commands }
             }
@@ -208,27 +202,18 @@ impl LogWords {
                 let from = parse_node(from)?;
                 let manifest = self.snapshots.get(&from).cloned();
                 let manifest = manifest.ok_or("it has no snapshot")?;
-                Request::SnapshotReceived {
-                    from,
-                    manifest: Box::new(manifest),
-                }
+                Request::SnapshotReceived { from, manifest: Box::new(manifest) }
             }
             ("failed", [to]) => {
                 let id = self.snapshots.get(&node).ok_or("it has no snapshot")?.id;
-                Request::SnapshotFailed {
-                    peer: parse_node(to)?,
-                    id,
-                }
+                Request::SnapshotFailed { peer: parse_node(to)?, id }
             }
             _ => return Err(usage_error(verb, EXAMPLES)),
         })
     }
 
     fn take_snapshot(&mut self, node: NodeId) -> Result<Manifest, String> {
-        let last_entries = self
-            .last_committed_runs
-            .get(&node)
-            .ok_or("it was told nothing")?;
+        let last_entries = self.last_committed_runs.get(&node).ok_or("it was told nothing")?;
         let members = self.committed_members.get(&node).cloned();
         let manifest = Manifest {
             id: SnapshotId(u128::from(node.0) << 64 | u128::from(last_entries.last().0)),
@@ -256,9 +241,7 @@ where
         let [verb, node, arguments @ ..] = words else {
             return None;
         };
-        let verbs = [
-            "propose", "read", "change", "transfer", "snapshot", "receive", "failed",
-        ];
+        let verbs = ["propose", "read", "change", "transfer", "snapshot", "receive", "failed"];
         verbs.contains(verb).then(|| {
             let node = self.resolve_node(node)?;
             Ok((node, self.parse_request(verb, node, arguments)?))
@@ -273,15 +256,12 @@ where
                     entry_texts(committed_entries).map(|(index, text)| ((index, node), text));
                 self.committed_texts.extend(entries);
                 if committed_entries.kind() == EntryKind::Membership
-                    && let Some(members) = committed_entries
-                        .iter()
-                        .last()
-                        .and_then(Membership::from_entry)
+                    && let Some(members) =
+                        committed_entries.iter().last().and_then(Membership::from_entry)
                 {
                     self.committed_members.insert(node, members);
                 }
-                self.last_committed_runs
-                    .insert(node, committed_entries.clone());
+                self.last_committed_runs.insert(node, committed_entries.clone());
                 self.complete_proposals(node, committed_entries.last());
             }
             Event::Appended { token, first, .. } => {
@@ -340,8 +320,7 @@ where
         self.reported_leaders.remove(&node);
         self.last_committed_runs.remove(&node);
         self.read_indexes.remove(&node);
-        self.committed_texts
-            .retain(|(_, reporter), _| *reporter != node);
+        self.committed_texts.retain(|(_, reporter), _| *reporter != node);
     }
 
     fn expect(&self, words: &[&str]) -> Option<Result<(), String>> {

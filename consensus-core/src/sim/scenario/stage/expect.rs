@@ -19,9 +19,8 @@ use alloc::{
 };
 
 /// Keywords in a contract's expectations that are followed by a node name.
-const KEYWORDS_BEFORE_NODE: [&str; 9] = [
-    "at", "leader", "not", "sending", "answer", "locked", "free", "blocked", "damage",
-];
+const KEYWORDS_BEFORE_NODE: [&str; 9] =
+    ["at", "leader", "not", "sending", "answer", "locked", "free", "blocked", "damage"];
 
 /// The nodes that a contract's expectation names. They must exist, or a negative expectation about
 /// them would hold vacuously.
@@ -29,9 +28,7 @@ fn named_nodes<'a>(words: &'a [&'a str]) -> impl Iterator<Item = &'a str> {
     let pairs = words.windows(2).map(|pair| (pair[0], pair[1]));
     let node_keyword_pairs = pairs.filter(|(keyword, _)| KEYWORDS_BEFORE_NODE.contains(keyword));
     let is_node_name = |word: &&str| matches!(word.as_bytes(), [b'a'..=b'z']);
-    node_keyword_pairs
-        .map(|(_, word)| word)
-        .filter(is_node_name)
+    node_keyword_pairs.map(|(_, word)| word).filter(is_node_name)
 }
 
 impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
@@ -41,12 +38,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             Expect::Sent(pattern) => self.matching_slots(pattern).map(|_| ()),
             Expect::NoMessage { kind, from } => {
                 let text = String::new();
-                let pattern = MessagePattern {
-                    from: *from,
-                    to: None,
-                    kind: kind.clone(),
-                    text,
-                };
+                let pattern = MessagePattern { from: *from, to: None, kind: kind.clone(), text };
                 self.validate_pattern(&pattern)?;
                 match self
                     .world
@@ -62,36 +54,25 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
                     )),
                 }
             }
-            Expect::Disk {
-                node,
-                is_expected,
-                text,
-            } => {
+            Expect::Disk { node, is_expected, text } => {
                 self.node_index(*node)?;
                 let records: Vec<_> = (self.world.typed.records(*node))
                     .filter(|(_, _, is_synced)| *is_synced)
                     .map(|(_, record, _)| plain(&format!("{record:?}")))
                     .collect();
                 let is_present = records.iter().any(|record| record.contains(text));
-                ensure(
-                    is_present == *is_expected,
-                    format!("on disk are: {}", records.join("; ")),
-                )
+                ensure(is_present == *is_expected, format!("on disk are: {}", records.join("; ")))
             }
             Expect::Status { node, text } => {
                 let node_index = self.node_index(*node)?;
-                let process = self.world.typed.processes[node_index]
-                    .as_ref()
-                    .ok_or("it is down")?;
+                let process =
+                    self.world.typed.processes[node_index].as_ref().ok_or("it is down")?;
                 let status = plain(&format!("{:?}", process.protocol.status()));
                 ensure(status.contains(text), format!("its status is {status}"))
             }
             Expect::Up(node, is_up) => {
                 let node_index = self.node_index(*node)?;
-                ensure(
-                    self.world.nodes[node_index].is_up == *is_up,
-                    "it is not".to_string(),
-                )
+                ensure(self.world.nodes[node_index].is_up == *is_up, "it is not".to_string())
             }
             Expect::Blocked => {
                 let waiting_count = self.vocabulary.waiting();

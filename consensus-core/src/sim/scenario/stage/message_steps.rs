@@ -26,10 +26,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
         };
         matches_node(pattern.from, packet.from)
             && matches_node(pattern.to, packet.to)
-            && pattern
-                .kind
-                .as_ref()
-                .is_none_or(|kind| packet.message.kind() == kind)
+            && pattern.kind.as_ref().is_none_or(|kind| packet.message.kind() == kind)
             && (pattern.text.is_empty()
                 || plain(&format!("{:?}", packet.message)).contains(&pattern.text))
     }
@@ -83,9 +80,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
     fn slot_by_id(&self, id: u64) -> Result<u32, String> {
         let in_flight_packets = self.world.typed.in_flight();
         let entry = in_flight_packets.iter().find(|(_, packet)| packet.id == id);
-        entry
-            .map(|(slot, _)| *slot)
-            .ok_or_else(|| format!("message {id} is not in flight"))
+        entry.map(|(slot, _)| *slot).ok_or_else(|| format!("message {id} is not in flight"))
     }
 
     pub(super) fn act_on_message(&mut self, action: MessageAction, id: u64) -> Result<(), String> {
@@ -112,8 +107,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             MessageAction::Hold => self.held_patterns.push(pattern.clone()),
             MessageAction::Release => {
                 let count_before = self.held_patterns.len();
-                self.held_patterns
-                    .retain(|held_pattern| held_pattern != pattern);
+                self.held_patterns.retain(|held_pattern| held_pattern != pattern);
                 if self.held_patterns.len() == count_before {
                     return Err("no `hold` step matches this one".to_string());
                 }
@@ -156,29 +150,21 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
         let (id, kind) = (packet.id, packet.message.kind());
         let (from, to) = (NodeId(packet.from + 1), NodeId(packet.to + 1));
         let event = What::Lost { id, from, to, kind };
-        self.world
-            .trace_event(Some(usize::from(packet.from)), || event);
+        self.world.trace_event(Some(usize::from(packet.from)), || event);
     }
 
     pub(super) fn deliver(&mut self, slot: u32) -> Result<(), String> {
         if let Some(packet) = self.world.typed.take_packet(slot) {
             self.world.now += 100_000;
-            self.world
-                .driver()
-                .deliver_packet(packet)
-                .map_err(|e| e.to_string())?;
+            self.world.driver().deliver_packet(packet).map_err(|e| e.to_string())?;
         }
         self.settle()
     }
 
     /// Delivers a message that no step names, or drops it if its link is cut.
     pub(super) fn deliver_if_open(&mut self, slot: u32) -> Result<(), String> {
-        let in_flight_entry = self
-            .world
-            .typed
-            .in_flight()
-            .into_iter()
-            .find(|(other_slot, _)| *other_slot == slot);
+        let in_flight_entry =
+            self.world.typed.in_flight().into_iter().find(|(other_slot, _)| *other_slot == slot);
         let endpoints =
             in_flight_entry.map(|(_, packet)| (usize::from(packet.from), usize::from(packet.to)));
         match endpoints {
@@ -192,16 +178,9 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
         let packets = self.world.typed.in_flight();
         let is_deliverable = |packet: &Packet<A::Message>| {
             !self.held_ids.contains(&packet.id)
-                && !self
-                    .held_patterns
-                    .iter()
-                    .any(|pattern| Self::matches_pattern(packet, pattern))
+                && !self.held_patterns.iter().any(|pattern| Self::matches_pattern(packet, pattern))
         };
-        packets
-            .iter()
-            .filter(|(_, packet)| is_deliverable(packet))
-            .map(|(slot, _)| *slot)
-            .collect()
+        packets.iter().filter(|(_, packet)| is_deliverable(packet)).map(|(slot, _)| *slot).collect()
     }
 
     pub(super) fn deliver_all(&mut self) -> Result<(), String> {
@@ -222,17 +201,8 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
     ) -> Result<(), String> {
         let message = A::Message::decode(bytes.into()).map_err(|e| e.to_string())?;
         let (from, to) = (self.node_index(from)? as u16, self.node_index(to)? as u16);
-        let packet = Packet {
-            is_stale: false,
-            id: u64::MAX,
-            from,
-            to,
-            sent_at: self.world.now,
-            message,
-        };
-        self.world
-            .driver()
-            .deliver_packet(packet)
-            .map_err(|e| e.to_string())
+        let packet =
+            Packet { is_stale: false, id: u64::MAX, from, to, sent_at: self.world.now, message };
+        self.world.driver().deliver_packet(packet).map_err(|e| e.to_string())
     }
 }

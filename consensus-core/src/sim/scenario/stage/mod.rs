@@ -110,12 +110,8 @@ const QUIESCE_OPTION: &str = "rest";
 
 fn parse_quiesce_after(heartbeat_count: &str) -> Result<u8, String> {
     let heartbeat_count = heartbeat_count.parse();
-    heartbeat_count.map_err(|_| {
-        format!(
-            "`{QUIESCE_OPTION}` is a number of heartbeats up to {}",
-            u8::MAX
-        )
-    })
+    heartbeat_count
+        .map_err(|_| format!("`{QUIESCE_OPTION}` is a number of heartbeats up to {}", u8::MAX))
 }
 
 impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
@@ -173,10 +169,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
         self.world.members.position(node).ok_or_else(|| {
             let node_names = self.world.members.iter().map(trace::name);
             let node_names = node_names.collect::<Vec<_>>().join(", ");
-            format!(
-                "there is no node {}; there are {node_names}",
-                trace::name(node)
-            )
+            format!("there is no node {}; there are {node_names}", trace::name(node))
         })
     }
 
@@ -191,12 +184,10 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
         match &step {
             Step::Breaks(..) => {}
             // Use the same text as when the time passes in several small steps.
-            Step::Pass(duration) => self
-                .world
-                .trace_event(None, || What::Note(format!("pass {duration:?}"))),
-            _ => self
-                .world
-                .trace_event(None, || What::Note(line.to_string())),
+            Step::Pass(duration) => {
+                self.world.trace_event(None, || What::Note(format!("pass {duration:?}")))
+            }
+            _ => self.world.trace_event(None, || What::Note(line.to_string())),
         }
         if !matches!(step, Step::Pass(_)) {
             self.world.now += 1_000_000;
@@ -209,10 +200,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             Step::Nodes { .. } | Step::Algorithm(_) => {
                 return Err("there are nodes already".to_string());
             }
-            Step::Disk {
-                targets: selector,
-                sync_mode,
-            } => {
+            Step::Disk { targets: selector, sync_mode } => {
                 for node_index in self.node_indexes(selector)? {
                     self.timing.sync_modes[node_index] = sync_mode;
                 }
@@ -249,8 +237,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
                 let node_index = self.node_index(node)?;
                 self.world.nodes[node_index].disk.damage = Some(crate::fault::FaultKind::Wipe);
                 let text = "its disk is emptied".to_string();
-                self.world
-                    .trace_event(Some(node_index), || What::Fault(text));
+                self.world.trace_event(Some(node_index), || What::Fault(text));
                 self.forget_node_if_wiped(node_index);
             }
             Step::Reclaim(node) => {
@@ -258,15 +245,9 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
                 let reclaim_before = self.world.nodes[node_index].disk.last_lsn().next();
                 self.input(node_index, Input::Reclaim(reclaim_before))?;
             }
-            Step::ReportUnreachable {
-                unreachable_node,
-                observer,
-            } => {
+            Step::ReportUnreachable { unreachable_node, observer } => {
                 self.node_index(unreachable_node)?;
-                self.input(
-                    self.node_index(observer)?,
-                    Input::Unreachable(unreachable_node),
-                )?;
+                self.input(self.node_index(observer)?, Input::Unreachable(unreachable_node))?;
             }
             Step::Tick { timer, node } => self.tick(&timer, node)?,
             Step::Advance(duration) => self.advance(duration)?,
@@ -298,10 +279,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
     fn input(&mut self, node_index: usize, input: Input<A>) -> Result<(), String> {
         match self.world.driver().input(node_index, input) {
             Ok(true) => self.settle(),
-            Ok(false) => Err(format!(
-                "{} is down",
-                trace::name(self.world.nodes[node_index].id)
-            )),
+            Ok(false) => Err(format!("{} is down", trace::name(self.world.nodes[node_index].id))),
             Err(violation) => Err(violation.to_string()),
         }
     }
@@ -318,8 +296,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
         match self.execute_step(step, line) {
             Ok(()) => Err("everything still holds".to_string()),
             Err(violation) if violation.starts_with(property) => {
-                self.world
-                    .trace_event(None, || What::Fault(format!("expected: {violation}")));
+                self.world.trace_event(None, || What::Fault(format!("expected: {violation}")));
                 self.is_ended = true;
                 Ok(())
             }
@@ -330,30 +307,17 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
     /// Syncs the disks that sync on their own, and passes new events to the contract.
     fn settle(&mut self) -> Result<(), String> {
         loop {
-            for (node, event) in self
-                .world
-                .typed
-                .recorded_events
-                .iter_mut()
-                .flat_map(|events| events.drain(..))
+            for (node, event) in
+                self.world.typed.recorded_events.iter_mut().flat_map(|events| events.drain(..))
             {
                 self.vocabulary.told(node, &event);
             }
             for (node, request) in self.vocabulary.replies() {
                 let node_index = self.node_index(node)?;
                 let input = Input::Request(request);
-                self.world
-                    .driver()
-                    .input(node_index, input)
-                    .map_err(|e| e.to_string())?;
+                self.world.driver().input(node_index, input).map_err(|e| e.to_string())?;
             }
-            if self
-                .world
-                .typed
-                .recorded_events
-                .as_ref()
-                .is_some_and(|events| !events.is_empty())
-            {
+            if self.world.typed.recorded_events.as_ref().is_some_and(|events| !events.is_empty()) {
                 continue;
             }
             let Some(node_index) = self.next_automatic_sync() else {
@@ -369,10 +333,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             return Ok(false);
         }
         let target_lsn = node.disk.start_sync();
-        self.world
-            .driver()
-            .on_sync_finished(node_index, target_lsn)
-            .map_err(|e| e.to_string())?;
+        self.world.driver().on_sync_finished(node_index, target_lsn).map_err(|e| e.to_string())?;
         Ok(true)
     }
 
@@ -401,10 +362,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
         // Take the harder case, in which no unsynced record survives.
         self.world.crash_may_lose_and_tear = (true, false);
         let target_lsn = self.world.nodes[node_index].disk.start_sync();
-        self.world
-            .driver()
-            .on_sync_finished(node_index, target_lsn)
-            .map_err(|e| e.to_string())?;
+        self.world.driver().on_sync_finished(node_index, target_lsn).map_err(|e| e.to_string())?;
         self.on_stopped(node_index);
         Ok(())
     }

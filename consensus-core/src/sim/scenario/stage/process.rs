@@ -64,8 +64,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             match damage {
                 Some(kind) => {
                     let text = format!("does not start: {kind}");
-                    self.world
-                        .trace_event(Some(node_index), || What::Fault(text));
+                    self.world.trace_event(Some(node_index), || What::Fault(text));
                 }
                 None if !has_started && targets != NodeSelector::All => {
                     return Err("it is already running".to_string());
@@ -87,9 +86,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             .find(|pending_timer| format!("{pending_timer:?}").starts_with(timer_name))
             .copied();
         let Some(matching_timer) = matching_timer else {
-            return Err(format!(
-                "no such timer is set; the timers are {pending_timers:?}"
-            ));
+            return Err(format!("no such timer is set; the timers are {pending_timers:?}"));
         };
         process.timers.cancel(matching_timer);
         self.input(node_index, Input::Timer(matching_timer))
@@ -154,10 +151,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
         if self.run_until(|cluster| cluster.check_expectation(expectation).is_ok())? {
             return Ok(());
         }
-        let reason = self
-            .check_expectation(expectation)
-            .err()
-            .unwrap_or_default();
+        let reason = self.check_expectation(expectation).err().unwrap_or_default();
         Err(format!("{reason}; {}", self.describe_pending_work()))
     }
 

@@ -51,9 +51,7 @@ impl Timing {
                 *sync_mode = SyncMode::Immediate;
             }
         }
-        self.link_settings
-            .iter_mut()
-            .for_each(|link| link.1 = Rate(0));
+        self.link_settings.iter_mut().for_each(|link| link.1 = Rate(0));
     }
 
     fn delay_and_loss_rate(&self, from: usize, to: usize) -> (u64, Rate) {
@@ -72,8 +70,7 @@ impl Timing {
     /// A random duration between 80 % and 120 % of `duration_nanos`.
     fn jittered(&self, duration_nanos: u64, purpose: u64, id: u64) -> u64 {
         let min_nanos = duration_nanos - duration_nanos / 5;
-        self.rng_for(purpose, id)
-            .within(min_nanos..=duration_nanos + duration_nanos / 5)
+        self.rng_for(purpose, id).within(min_nanos..=duration_nanos + duration_nanos / 5)
     }
 }
 
@@ -95,19 +92,11 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
 
     /// When a message arrives.
     fn arrival_time(&self, packet: &Packet<A::Message>) -> u64 {
-        let release = self
-            .release_times
-            .iter()
-            .rev()
-            .find(|(id, _)| *id == packet.id);
+        let release = self.release_times.iter().rev().find(|(id, _)| *id == packet.id);
         let departed_at = release.map_or(packet.sent_at, |(_, released_at)| *released_at);
-        let (delay_nanos, _) = self
-            .timing
-            .delay_and_loss_rate(packet.from.into(), packet.to.into());
-        departed_at
-            + self
-                .timing
-                .jittered(delay_nanos, purpose::NETWORK, packet.id)
+        let (delay_nanos, _) =
+            self.timing.delay_and_loss_rate(packet.from.into(), packet.to.into());
+        departed_at + self.timing.jittered(delay_nanos, purpose::NETWORK, packet.id)
     }
 
     fn next_due_event(&self) -> Option<(u64, NextEvent)> {
@@ -117,12 +106,8 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
         let deliverable_slots = self.deliverable_slots();
         let packets = self.world.typed.in_flight().into_iter();
         let arrivals = packets.filter(|(slot, _)| deliverable_slots.contains(slot));
-        let arrivals = arrivals.map(|(slot, packet)| {
-            (
-                self.arrival_time(packet),
-                NextEvent::Arrival(packet.id, slot),
-            )
-        });
+        let arrivals = arrivals
+            .map(|(slot, packet)| (self.arrival_time(packet), NextEvent::Arrival(packet.id, slot)));
         let next_timer = self.next_timer();
         let next_timer = next_timer
             .map(|(due_at, node_index)| (due_at.as_nanos(), NextEvent::Timer(node_index)));
@@ -200,8 +185,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
         let Some(packet) = self.world.typed.take_packet(slot) else {
             return Ok(());
         };
-        self.release_times
-            .retain(|(released_id, _)| *released_id != id);
+        self.release_times.retain(|(released_id, _)| *released_id != id);
         let (from, to) = (usize::from(packet.from), usize::from(packet.to));
         let (_, loss_rate) = self.timing.delay_and_loss_rate(from, to);
         let is_lost = self.timing.rng_for(purpose::FAULT, id).hits(loss_rate);
@@ -254,9 +238,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             None => self.node_indexes(NodeSelector::All),
         };
         let (from, to) = (indexes_of(link.from)?, indexes_of(link.to)?);
-        let pairs = from
-            .iter()
-            .flat_map(|from| to.iter().map(|to| (*from, *to)));
+        let pairs = from.iter().flat_map(|from| to.iter().map(|to| (*from, *to)));
         let mut pairs: Vec<_> = pairs.filter(|(from, to)| from != to).collect();
         if link.is_bidirectional {
             let reversed_pairs: Vec<_> = pairs.iter().map(|(from, to)| (*to, *from)).collect();
@@ -313,8 +295,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
             }
             node.pause_depth = 1;
             let text = "pauses".to_string();
-            self.world
-                .trace_event(Some(node_index), || What::Fault(text));
+            self.world.trace_event(Some(node_index), || What::Fault(text));
         }
         Ok(())
     }
@@ -325,8 +306,7 @@ impl<A: Algorithm, W: Words<A>> ScenarioCluster<A, W> {
                 return Err("it is not paused".to_string());
             }
             let text = "goes on".to_string();
-            self.world
-                .trace_event(Some(node_index), || What::Fault(text));
+            self.world.trace_event(Some(node_index), || What::Fault(text));
             let result = self.world.resume(node_index);
             result.map_err(|violation| format!("{violation}"))?;
         }

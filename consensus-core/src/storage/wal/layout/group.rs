@@ -72,12 +72,9 @@ impl EncodedGroup<'_> {
         let inline_bytes = start_offsets.zip(end_offsets.chain([self.bytes.len()]));
         let inline_bytes = inline_bytes.map(|(start, end)| &self.bytes[start..end]);
         let large_appends = self.large_appends.iter().map(|(_, append)| Some(append));
-        inline_bytes
-            .zip(large_appends.chain([None]))
-            .flat_map(|(inline_bytes, append)| {
-                core::iter::once(inline_bytes)
-                    .chain(append.into_iter().flat_map(LargeAppend::pieces))
-            })
+        inline_bytes.zip(large_appends.chain([None])).flat_map(|(inline_bytes, append)| {
+            core::iter::once(inline_bytes).chain(append.into_iter().flat_map(LargeAppend::pieces))
+        })
     }
 
     /// The length in bytes, including padding.
@@ -105,11 +102,7 @@ impl GroupBuffer {
 
     /// The current length in bytes.
     pub(in super::super) fn length(&self) -> u64 {
-        let large_bytes: usize = self
-            .large_appends
-            .iter()
-            .map(|(_, append)| append.bytes())
-            .sum();
+        let large_bytes: usize = self.large_appends.iter().map(|(_, append)| append.bytes()).sum();
         (self.inline_len + large_bytes) as u64
     }
 
@@ -126,13 +119,7 @@ impl GroupBuffer {
     pub(in super::super) fn append_spliced(&mut self, append: Append, splices: Splices) {
         let body_len = (4 * append.count() + append.bytes.len() + splices.bytes()) as u32;
         let record_count = append.count() as u32;
-        self.push_frame_header(
-            KIND_RECORDS,
-            body_len,
-            append.group,
-            record_count,
-            append.first,
-        );
+        self.push_frame_header(KIND_RECORDS, body_len, append.group, record_count, append.first);
         for end in &append.ends {
             self.bytes.extend_from_slice(&end.to_le_bytes());
         }
@@ -143,8 +130,7 @@ impl GroupBuffer {
             }
         } else {
             let buffer = append.bytes;
-            self.large_appends
-                .push((self.bytes.len(), LargeAppend { buffer, splices }));
+            self.large_appends.push((self.bytes.len(), LargeAppend { buffer, splices }));
         }
         self.inline_len = self.bytes.len();
     }
@@ -175,10 +161,7 @@ impl GroupBuffer {
     pub(in super::super) fn recycle(&mut self) -> impl Iterator<Item = Vec<u8>> + '_ {
         self.bytes.clear();
         self.inline_len = 0;
-        let large_buffers = self
-            .large_appends
-            .drain(..)
-            .map(|(_, append)| append.buffer);
+        let large_buffers = self.large_appends.drain(..).map(|(_, append)| append.buffer);
         large_buffers.chain(self.copied_buffers.drain(..))
     }
 
@@ -223,15 +206,8 @@ impl GroupBuffer {
             &self.bytes[4..header_len],
         );
         self.bytes[..4].copy_from_slice(&chain_crc.to_le_bytes());
-        self.bytes.resize(
-            self.inline_len + (align_to_sector(length) - length) as usize,
-            0,
-        );
-        EncodedGroup {
-            bytes: &self.bytes,
-            large_appends: &self.large_appends,
-            chain_crc,
-        }
+        self.bytes.resize(self.inline_len + (align_to_sector(length) - length) as usize, 0);
+        EncodedGroup { bytes: &self.bytes, large_appends: &self.large_appends, chain_crc }
     }
 }
 
@@ -253,11 +229,7 @@ impl GroupBuffer {
         let initial_crc = initial_group_crc(seed, offset, u64_at(&self.bytes, 8));
         let body_len = u32_at(&self.bytes, GROUP_HEADER_BYTES + 4) as usize;
         let frame_end = (GROUP_HEADER_BYTES + FRAME_HEADER_BYTES).saturating_add(body_len);
-        let frame_end = if frame_end > self.bytes.len() {
-            original_frame_end
-        } else {
-            frame_end
-        };
+        let frame_end = if frame_end > self.bytes.len() { original_frame_end } else { frame_end };
         let tail_crc =
             crc32c::crc32c_append(initial_crc, &self.bytes[GROUP_HEADER_BYTES + 4..frame_end]);
         self.bytes[GROUP_HEADER_BYTES..GROUP_HEADER_BYTES + 4]
@@ -350,9 +322,7 @@ impl GroupHeader {
         let mut position = self.header_len;
         for _ in 0..self.frame_count {
             if group_len - position < FRAME_HEADER_BYTES {
-                return Err(Flaw::InvalidContent(
-                    "a group has fewer frames than it says",
-                ));
+                return Err(Flaw::InvalidContent("a group has fewer frames than it says"));
             }
             if group_bytes.len() < position + FRAME_HEADER_BYTES {
                 return Err(Flaw::Corrupt("the file ends in a frame"));
@@ -369,19 +339,15 @@ impl GroupHeader {
             if tail_crc != u32_at(group_bytes, position) {
                 return Err(Flaw::Corrupt("the checksum of a frame is wrong"));
             }
-            frames.push(Frame::decode(
-                &group_bytes[position..frame_end],
-                offset + position as u64,
-            )?);
+            frames
+                .push(Frame::decode(&group_bytes[position..frame_end], offset + position as u64)?);
             position = frame_end;
         }
         if position != group_len {
             return Err(Flaw::InvalidContent("a group is longer than its frames"));
         }
         if tail_crc != self.tail_crc {
-            return Err(Flaw::Corrupt(
-                "a frame is not the one its group was sealed with",
-            ));
+            return Err(Flaw::Corrupt("a frame is not the one its group was sealed with"));
         }
         Ok(())
     }
@@ -423,10 +389,8 @@ impl Frame {
                     return Err(Flaw::InvalidContent("a frame is too short for its count"));
                 }
                 let (end_offsets, payload) = body.split_at(4 * record_count);
-                let end_offsets: Vec<u32> = end_offsets
-                    .chunks_exact(4)
-                    .map(|end| u32_at(end, 0))
-                    .collect();
+                let end_offsets: Vec<u32> =
+                    end_offsets.chunks_exact(4).map(|end| u32_at(end, 0)).collect();
                 let is_ascending = end_offsets.is_sorted();
                 if !is_ascending
                     || end_offsets.last().copied().unwrap_or(0) as usize != payload.len()

@@ -153,9 +153,7 @@ impl SegmentHeader {
         let position_bytes = &bytes[SEGMENT_HEADER_BYTES..length];
         if position_bytes.len() as u64 != POSITION_ENTRY_BYTES as u64 * u64::from(u32_at(bytes, 84))
         {
-            return Err(Flaw::InvalidContent(
-                "the header's count does not fit its length",
-            ));
+            return Err(Flaw::InvalidContent("the header's count does not fit its length"));
         }
         let header = Self {
             node: NodeId(u16_at(bytes, 18)),

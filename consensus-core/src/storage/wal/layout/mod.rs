@@ -70,11 +70,7 @@ fn u64_at(bytes: &[u8], offset: usize) -> u64 {
 }
 
 fn u128_at(bytes: &[u8], offset: usize) -> u128 {
-    u128::from_le_bytes(
-        bytes[offset..offset + 16]
-            .try_into()
-            .expect("sixteen bytes"),
-    )
+    u128::from_le_bytes(bytes[offset..offset + 16].try_into().expect("sixteen bytes"))
 }
 
 /// Why bytes failed to decode.

@@ -48,29 +48,18 @@ async fn clients_that_know_the_initial_members_follow_the_group<A: LogProtocol>(
     let mut session = early_client.session(TIMEOUT).await.unwrap();
     let mut put = async |value: &'static str| {
         let (key, value) = (Bytes::from("key"), Bytes::from(value));
-        session
-            .call(kv::encode(&Operation::Put { key, value }))
-            .await
+        session.call(kv::encode(&Operation::Put { key, value })).await
     };
     put("one").await.unwrap();
     group.add_voters(4..=4).await;
     group.make_leader(4).await;
     put("two").await.unwrap();
     drop(early_client.session(TIMEOUT).await.unwrap());
-    drop(
-        group
-            .client_of_initial_members()
-            .session(TIMEOUT)
-            .await
-            .unwrap(),
-    );
+    drop(group.client_of_initial_members().session(TIMEOUT).await.unwrap());
 
     group.add_voters(5..=6).await;
     put("three").await.unwrap();
-    until("the client has heard of them", || {
-        early_client.nodes().count() == 6
-    })
-    .await;
+    until("the client has heard of them", || early_client.nodes().count() == 6).await;
     for id in 1..=3 {
         remove_member(&operator, NodeId(id)).await;
     }
@@ -102,10 +91,7 @@ async fn all_members_move_concurrently<A: LogProtocol>(options: A::Options) {
     for id in 1..=3 {
         remove_member(&operator, NodeId(id)).await;
     }
-    until("one of the new ones leads", || {
-        group.leader().is_some_and(|leader| leader.0 > 3)
-    })
-    .await;
+    until("one of the new ones leads", || group.leader().is_some_and(|leader| leader.0 > 3)).await;
     for id in 1..=6 {
         group.stop(id).await;
     }
@@ -127,9 +113,7 @@ async fn all_members_move_concurrently<A: LogProtocol>(options: A::Options) {
     }
     let new_addresses = free_addresses(4..=6);
     for id in 4..=6u16 {
-        group
-            .join(id, Joins::New, Some(new_addresses[&NodeId(id)]))
-            .await;
+        group.join(id, Joins::New, Some(new_addresses[&NodeId(id)])).await;
     }
     for node in group.nodes.values() {
         node.set_addresses(new_addresses.clone());

@@ -42,36 +42,21 @@ async fn an_application_panics_and_is_fixed(placement: Placement) {
         let mut settings = cluster_dir.settings::<Raft>(NodeId(1)).unwrap();
         settings.runtime.placement = placement;
         let machine = Sum { is_fixed, sum: 0 };
-        node::start_replica(settings, Limits::default(), machine)
-            .await
-            .unwrap()
+        node::start_replica(settings, Limits::default(), machine).await.unwrap()
     };
     let mut node = start_node(false).await;
-    let mut session = cluster_dir
-        .client()
-        .unwrap()
-        .session(TIMEOUT)
-        .await
-        .unwrap();
+    let mut session = cluster_dir.client().unwrap().session(TIMEOUT).await.unwrap();
     assert_eq!(session.call("5").await.unwrap(), "5");
     let panicking_call = tokio::spawn(async move { session.call("0").await });
     let mut failed_index = None;
     for attempt in 1..=2 {
-        let error = tokio::time::timeout(TIMEOUT, node.wait())
-            .await
-            .unwrap()
-            .unwrap_err();
+        let error = tokio::time::timeout(TIMEOUT, node.wait()).await.unwrap().unwrap_err();
         let NodeError::Apply { entry, reason } = &error else {
             panic!("start {attempt}: {error}");
         };
         assert_eq!((entry.bytes, entry.sequence.0), (1, 2));
         assert!(reason.contains("zero was not expected"), "{reason}");
-        assert!(
-            error
-                .to_string()
-                .contains(&format!("--entry {}", entry.index)),
-            "{error}"
-        );
+        assert!(error.to_string().contains(&format!("--entry {}", entry.index)), "{error}");
         assert_eq!(*failed_index.get_or_insert(entry.index), entry.index);
         // The node's address is free, although connections were open.
         drop(node);
@@ -79,12 +64,7 @@ async fn an_application_panics_and_is_fixed(placement: Placement) {
         node = start_node(attempt == 2).await;
     }
     node.wait_until_ready().await.unwrap();
-    let mut session = cluster_dir
-        .client()
-        .unwrap()
-        .session(TIMEOUT)
-        .await
-        .unwrap();
+    let mut session = cluster_dir.client().unwrap().session(TIMEOUT).await.unwrap();
     assert_eq!(session.call("7").await.unwrap(), "12");
     node.shutdown().await.unwrap();
     panicking_call.abort();

@@ -32,11 +32,7 @@ async fn a_caller_waits_little_longer_than_the_election<A: LogProtocol>(options:
         let link = links[&id].clone();
         group.start(id, |settings| settings.link = Some(link)).await;
     }
-    let mut session = group
-        .client_of_initial_members()
-        .session(TIMEOUT)
-        .await
-        .unwrap();
+    let mut session = group.client_of_initial_members().session(TIMEOUT).await.unwrap();
     let mut put = async || {
         let (key, value) = (Bytes::from("key"), Bytes::from("value"));
         let call = session.call(kv::encode(&Operation::Put { key, value }));
@@ -51,10 +47,7 @@ async fn a_caller_waits_little_longer_than_the_election<A: LogProtocol>(options:
         link.command("loss clients 100%").unwrap();
         let election_time = async {
             let other_nodes = || group.nodes.iter().filter(|(id, _)| **id != leader.0);
-            until("another leads", || {
-                other_nodes().any(|(_, node)| is_leader(node))
-            })
-            .await;
+            until("another leads", || other_nodes().any(|(_, node)| is_leader(node))).await;
             killed_at.elapsed()
         };
         let response_time = async {
@@ -62,19 +55,13 @@ async fn a_caller_waits_little_longer_than_the_election<A: LogProtocol>(options:
             killed_at.elapsed()
         };
         let (election_time, response_time) = tokio::join!(election_time, response_time);
-        println!(
-            "{}: elected after {election_time:?}, served after {response_time:?}",
-            A::NAME
-        );
+        println!("{}: elected after {election_time:?}, served after {response_time:?}", A::NAME);
         min_extra_wait = min_extra_wait.min(response_time.saturating_sub(election_time));
         if min_extra_wait < Duration::from_millis(250) {
             return;
         }
         link.command("clear").unwrap();
-        until("the old leader follows", || {
-            !is_leader(&group.nodes[&leader.0])
-        })
-        .await;
+        until("the old leader follows", || !is_leader(&group.nodes[&leader.0])).await;
     }
     panic!("{min_extra_wait:?} longer");
 }
@@ -101,9 +88,7 @@ async fn a_client_wakes_a_follower<A: LogProtocol>(options: A::Options) {
         let messages_sent = || follower.counts().messages_sent;
         let (node, sent_count_before) = (follower.id(), messages_sent());
         if sends_call {
-            let call = group
-                .client
-                .call_at(node, ClientId(1), Sequence(0), Bytes::new(), TIMEOUT);
+            let call = group.client.call_at(node, ClientId(1), Sequence(0), Bytes::new(), TIMEOUT);
             call.await.unwrap();
         } else {
             group.client.inspect(node, TIMEOUT).await.unwrap();

@@ -28,9 +28,7 @@ struct FormattedCluster {
 
 impl FormattedCluster {
     fn new() -> Self {
-        Self {
-            directory: TestDir::formatted_separately(3),
-        }
+        Self { directory: TestDir::formatted_separately(3) }
     }
 
     async fn start<A: Runnable>(
@@ -41,11 +39,7 @@ impl FormattedCluster {
         let peer_entry = |id: &u16| (NodeId(*id), self.directory.address(NodeId(*id)));
         let members = initial_members.iter().map(peer_entry).collect();
         until_port_free(self.directory.address(NodeId(id))).await;
-        let identity = self
-            .directory
-            .authority()
-            .issue(Role::Node(NodeId(id)))
-            .unwrap();
+        let identity = self.directory.authority().issue(Role::Node(NodeId(id))).unwrap();
         let mut settings = Settings::<A>::new(self.directory.id(), NodeId(id), identity, members);
         settings.durability = Durability::fsync(self.directory.data(NodeId(id)));
         node::start(settings).await
@@ -57,16 +51,13 @@ impl FormattedCluster {
         for id in ids {
             nodes.push(self.start::<Raft>(*id, &[1, 2, 3]).await.unwrap());
         }
-        until("there is a leader", || {
-            nodes.iter().all(|node| node.status().leader.is_some())
-        })
-        .await;
+        until("there is a leader", || nodes.iter().all(|node| node.status().leader.is_some()))
+            .await;
         let has_met_all = |id: &u16| {
             let bootstrap_record =
                 Founding::read(&RealFileSystem, &self.directory.data(NodeId(*id))).unwrap();
             let known_disks = bootstrap_record.unwrap().disks;
-            ids.iter()
-                .all(|peer| peer == id || known_disks.contains_key(&NodeId(*peer)))
+            ids.iter().all(|peer| peer == id || known_disks.contains_key(&NodeId(*peer)))
         };
         until("followers have met too", || ids.iter().all(has_met_all)).await;
         for node in nodes {
@@ -84,15 +75,9 @@ async fn a_start_with_other_initial_members_or_another_protocol_is_rejected_by_n
     for initial_members in [&[1][..], &[1, 2]] {
         let error = cluster.start::<Raft>(1, initial_members).await.unwrap_err();
         assert!(matches!(error, StartError::OtherFounders { .. }), "{error}");
-        assert!(
-            error.to_string().contains("founded by nodes 1, 2, 3"),
-            "{error}"
-        );
+        assert!(error.to_string().contains("founded by nodes 1, 2, 3"), "{error}");
     }
-    let error = cluster
-        .start::<MultiPaxos>(1, &[1, 2, 3])
-        .await
-        .unwrap_err();
+    let error = cluster.start::<MultiPaxos>(1, &[1, 2, 3]).await.unwrap_err();
     assert!(matches!(error, StartError::OtherProtocol { .. }), "{error}");
     assert!(error.to_string().contains("a node of raft"), "{error}");
     cluster.elect_and_stop(&[1, 2]).await;
@@ -109,14 +94,8 @@ async fn the_initial_members_of_a_node_that_has_written_nothing_may_be_changed()
 
 /// Asserts that node 2 rejects the disk of node 3, and the two elect no leader.
 async fn assert_disk_rejected(node_2: RunningNode<Raft>, node_3: RunningNode<Raft>) {
-    until("the blank disk is rejected", || {
-        node_2.stats().count(Counter::OtherDisk) > 1
-    })
-    .await;
-    assert_eq!(
-        (node_2.status().leader, node_3.status().leader),
-        (None, None)
-    );
+    until("the blank disk is rejected", || node_2.stats().count(Counter::OtherDisk) > 1).await;
+    assert_eq!((node_2.status().leader, node_3.status().leader), (None, None));
     node_2.shutdown().await.unwrap();
     node_3.shutdown().await.unwrap();
 }
@@ -158,24 +137,13 @@ async fn a_blank_disk_does_not_vote_with_a_node_that_has_never_run() {
 async fn disks_can_be_named_by_hand() {
     let cluster = FormattedCluster::new();
     let disk = cluster.directory.format(NodeId(3));
-    node::name_disks(
-        &cluster.directory.data(NodeId(2)),
-        &BTreeMap::from([(NodeId(3), disk)]),
-    )
-    .unwrap();
-    // Nodes 1 and 3 would wait for node 2 unless they know all disks.
-    let disk_of = |id| {
-        (
-            NodeId(id),
-            wal::whose(&cluster.directory.data(NodeId(id))).unwrap().1,
-        )
-    };
-    for id in [1, 3] {
-        node::name_disks(
-            &cluster.directory.data(NodeId(id)),
-            &[1, 2, 3].map(disk_of).into(),
-        )
+    node::name_disks(&cluster.directory.data(NodeId(2)), &BTreeMap::from([(NodeId(3), disk)]))
         .unwrap();
+    // Nodes 1 and 3 would wait for node 2 unless they know all disks.
+    let disk_of = |id| (NodeId(id), wal::whose(&cluster.directory.data(NodeId(id))).unwrap().1);
+    for id in [1, 3] {
+        node::name_disks(&cluster.directory.data(NodeId(id)), &[1, 2, 3].map(disk_of).into())
+            .unwrap();
     }
     cluster.elect_and_stop(&[1, 3]).await;
     cluster.directory.format(NodeId(3));
@@ -184,11 +152,8 @@ async fn disks_can_be_named_by_hand() {
     assert_disk_rejected(node_2, node_3).await;
 
     // The list may contain the node itself.
-    node::name_disks(
-        &cluster.directory.data(NodeId(3)),
-        &BTreeMap::from([(NodeId(3), disk)]),
-    )
-    .unwrap();
+    node::name_disks(&cluster.directory.data(NodeId(3)), &BTreeMap::from([(NodeId(3), disk)]))
+        .unwrap();
     let error = cluster.start::<Raft>(3, &[1, 2, 3]).await.unwrap_err();
     assert!(matches!(error, StartError::OtherDisk { .. }), "{error}");
 }

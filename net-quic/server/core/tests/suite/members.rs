@@ -31,9 +31,7 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     // An election may take the whole time of an attempt.
     let (no_leader_error, mut attempts) = (Err(ManageError::NotLeader(None)), 0..100);
     let early_promotion_result = loop {
-        let early_promotion_result = operator
-            .promote(NodeId(4), Duration::from_millis(100))
-            .await;
+        let early_promotion_result = operator.promote(NodeId(4), Duration::from_millis(100)).await;
         if early_promotion_result != no_leader_error || attempts.next().is_none() {
             break early_promotion_result;
         }
@@ -47,10 +45,7 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     );
     group.make_leader(1).await;
     let follower_response = group.nodes[&2].handle().remove(NodeId(4), TIMEOUT).await;
-    assert!(
-        matches!(follower_response, Err(ManageError::NotLeader(_))),
-        "{follower_response:?}"
-    );
+    assert!(matches!(follower_response, Err(ManageError::NotLeader(_))), "{follower_response:?}");
     group.remove(4).await;
 
     // A new node is started first, then added; it catches up, and votes.
@@ -59,24 +54,16 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     group.add_learner(member).await;
     group.promote(4).await;
     // The response comes from the leader; the new node learns of it one message later.
-    until(
-        "it votes, and applies the same entries as the others",
-        || {
-            let applied_count = |id| {
-                group.nodes[&id]
-                    .counts()
-                    .iter()
-                    .find(|(name, _)| *name == "applied")
-            };
-            let is_applying = applied_count(4).zip(applied_count(2)).is_some_and(
-                |(applied_at_4, applied_at_2)| {
-                    applied_at_4.1 > 0 && applied_at_4.1 + 5000 > applied_at_2.1
-                },
-            );
-            let membership = group.nodes[&4].group();
-            is_applying && membership.is_some_and(|membership| membership.is_voter(NodeId(4)))
-        },
-    )
+    until("it votes, and applies the same entries as the others", || {
+        let applied_count =
+            |id| group.nodes[&id].counts().iter().find(|(name, _)| *name == "applied");
+        let is_applying =
+            applied_count(4).zip(applied_count(2)).is_some_and(|(applied_at_4, applied_at_2)| {
+                applied_at_4.1 > 0 && applied_at_4.1 + 5000 > applied_at_2.1
+            });
+        let membership = group.nodes[&4].group();
+        is_applying && membership.is_some_and(|membership| membership.is_voter(NodeId(4)))
+    })
     .await;
 
     // The leader removes itself: it steps down, and the others elect another.
@@ -84,9 +71,7 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     group.make_leader(leader.0).await;
     group.remove(leader.0).await;
     until("another leads", || {
-        group
-            .leader()
-            .is_some_and(|current_leader| current_leader != leader)
+        group.leader().is_some_and(|current_leader| current_leader != leader)
     })
     .await;
     load.wait_for_operations(50).await;
@@ -94,8 +79,7 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     until("no node dials it any more", || {
         let mut nodes = group.nodes.values();
         nodes.all(|node| {
-            node.group()
-                .is_some_and(|known_membership| known_membership.member(leader).is_none())
+            node.group().is_some_and(|known_membership| known_membership.member(leader).is_none())
         })
     })
     .await;
@@ -116,29 +100,18 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
     group.stop(4).await;
 
     // The same node number with another disk is not the member: the others reject its connections.
-    fs::rename(
-        group.directory.data(NodeId(4)),
-        group.directory.scratch("kept"),
-    )
-    .unwrap();
+    fs::rename(group.directory.data(NodeId(4)), group.directory.scratch("kept")).unwrap();
     group.format(4);
     group.join(4, Joins::New, Some(address)).await;
     let remaining_node = *group.nodes.keys().find(|id| **id != 4).unwrap();
     until("it is turned away", || {
-        group.nodes[&remaining_node]
-            .stats()
-            .count(Counter::OtherDisk)
-            > 0
+        group.nodes[&remaining_node].stats().count(Counter::OtherDisk) > 0
             || group.nodes[&4].stats().count(Counter::OtherDisk) > 0
     })
     .await;
     group.stop(4).await;
     fs::remove_dir_all(group.directory.data(NodeId(4))).unwrap();
-    fs::rename(
-        group.directory.scratch("kept"),
-        group.directory.data(NodeId(4)),
-    )
-    .unwrap();
+    fs::rename(group.directory.scratch("kept"), group.directory.data(NodeId(4))).unwrap();
     group.join(4, Joins::New, Some(address)).await;
     load.wait_for_operations(50).await;
     load.stop_and_check().await;
@@ -177,26 +150,20 @@ async fn a_lost_disk_is_replaced<A: LogProtocol>(options: A::Options, specifies_
     fs::remove_dir_all(group.directory.data(NodeId(2))).unwrap();
     load.wait_for_operations(50).await;
 
-    let disk = Some(group.format(2))
-        .filter(|_| specifies_disk_id)
-        .unwrap_or_default();
+    let disk = Some(group.format(2)).filter(|_| specifies_disk_id).unwrap_or_default();
     let member = net_quic::member(NodeId(2), disk, address);
     let admission_index = group.readmit(member.clone()).await;
     // Adding the node again fails, because it is now a member.
     let duplicate_add_result = operator.add_learner(member, TIMEOUT).await;
     assert_eq!(duplicate_add_result, Err(ManageError::Impossible));
-    group
-        .join(2, Joins::Again(admission_index), Some(address))
-        .await;
+    group.join(2, Joins::Again(admission_index), Some(address)).await;
     group.promote(2).await;
 
     until("everybody knows the new disk", || {
         let membership = group.nodes[&1].group();
         let membership = membership.filter(|membership| membership.index > admission_index);
         membership.is_some_and(|membership| {
-            membership
-                .member(NodeId(2))
-                .is_some_and(|node_2| node_2.disk == disk)
+            membership.member(NodeId(2)).is_some_and(|node_2| node_2.disk == disk)
         })
     })
     .await;
@@ -204,9 +171,7 @@ async fn a_lost_disk_is_replaced<A: LogProtocol>(options: A::Options, specifies_
     load.wait_for_operations(50).await;
     // The node is also accepted after a restart, because its log now contains its membership.
     group.stop(2).await;
-    group
-        .join(2, Joins::Again(admission_index), Some(address))
-        .await;
+    group.join(2, Joins::Again(admission_index), Some(address)).await;
     load.wait_for_operations(50).await;
     load.stop_and_check().await;
 }
@@ -265,10 +230,7 @@ async fn a_follower_accepts_a_readmitted_disk_that_was_promoted_before_they_met(
         group.make_leader(3).await;
         let _ = group.operator.promote(node_2, TIMEOUT / 30).await;
     }
-    until("the first node knows that the second votes", || {
-        knows_promotion(1)
-    })
-    .await;
+    until("the first node knows that the second votes", || knows_promotion(1)).await;
     link.command("heal").unwrap();
     group.stop(3).await;
     let load = Load::start(&group.client);
@@ -301,37 +263,25 @@ async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
     }
 
     let third_address = Some(initial_members[&NodeId(3)]);
-    group
-        .join(3, Joins::Again(admission_index), third_address)
-        .await;
-    group
-        .join(1, Joins::Founds, Some(initial_members[&NodeId(1)]))
-        .await;
+    group.join(3, Joins::Again(admission_index), third_address).await;
+    group.join(1, Joins::Founds, Some(initial_members[&NodeId(1)])).await;
     let rejection_count = || group.nodes[&1].stats().count(Counter::OtherDisk);
-    until("it is turned away, or has voted", || {
-        rejection_count() > 2 || group.leader().is_some()
-    })
-    .await;
+    until("it is turned away, or has voted", || rejection_count() > 2 || group.leader().is_some())
+        .await;
     assert_eq!(group.leader(), None);
 
     // Once the third node has caught up, the first one accepts it although its own log names no
     // disk.
     group.stop(1).await;
-    group
-        .join(2, Joins::Founds, Some(initial_members[&NodeId(2)]))
-        .await;
+    group.join(2, Joins::Founds, Some(initial_members[&NodeId(2)])).await;
     for (id, address) in later_members {
         group.join(id, Joins::New, Some(address)).await;
     }
     group.promote(3).await;
     group.make_leader(3).await;
-    group
-        .join(1, Joins::Founds, Some(initial_members[&NodeId(1)]))
-        .await;
+    group.join(1, Joins::Founds, Some(initial_members[&NodeId(1)])).await;
     until("the first node has caught up", || {
-        group.nodes[&1]
-            .group()
-            .is_some_and(|membership| membership.index > admission_index)
+        group.nodes[&1].group().is_some_and(|membership| membership.index > admission_index)
     })
     .await;
 }
@@ -345,9 +295,7 @@ async fn a_node_that_is_behind_follows_a_leader_whose_earlier_disk_it_knows() {
     let node_4 = NodeId(4);
     group.add_voters(4..=4).await;
     until("the first node knows the fourth", || {
-        group.nodes[&1]
-            .group()
-            .is_some_and(|membership| membership.is_voter(node_4))
+        group.nodes[&1].group().is_some_and(|membership| membership.is_voter(node_4))
     })
     .await;
     let address = group.nodes[&4].address();
@@ -357,18 +305,14 @@ async fn a_node_that_is_behind_follows_a_leader_whose_earlier_disk_it_knows() {
     fs::remove_dir_all(group.directory.data(NodeId(4))).unwrap();
     let member = net_quic::member(node_4, group.format(4), address);
     let admission_index = group.readmit(member).await;
-    group
-        .join(4, Joins::Again(admission_index), Some(address))
-        .await;
+    group.join(4, Joins::Again(admission_index), Some(address)).await;
     group.promote(4).await;
     group.make_leader(4).await;
 
     let first_address = group.initial_members[&NodeId(1)];
     group.join(1, Joins::Founds, Some(first_address)).await;
     until("the first node has caught up", || {
-        group.nodes[&1]
-            .group()
-            .is_some_and(|membership| membership.index > admission_index)
+        group.nodes[&1].group().is_some_and(|membership| membership.index > admission_index)
     })
     .await;
 }

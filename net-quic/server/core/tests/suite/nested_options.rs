@@ -38,12 +38,8 @@ fn a_replicated_coordinator_names_its_ignored_options() {
     options.group.snapshot_bytes = 1000;
     options.group.unrest.every = 5;
     options.outer.coordinator = Some(NodeId(2));
-    let expected = [
-        "group.unchosen_bytes_max",
-        "group.snapshot_bytes",
-        "group.unrest",
-        "outer.coordinator",
-    ];
+    let expected =
+        ["group.unchosen_bytes_max", "group.snapshot_bytes", "group.unrest", "outer.coordinator"];
     assert_eq!(OverMultiPaxos::ignored_options(&options, false), expected);
 }
 

@@ -31,9 +31,7 @@ async fn until_quiescent(machines: &Machines) {
 async fn increment_in_first_shard(client: &Client) {
     let shard_count = <OverShards as Algorithm>::Options::default().shards;
     let mut keys = (0..u8::MAX).map(|key| Bytes::from(vec![key]));
-    let key = keys
-        .find(|key| shard_of(key, shard_count) == NodeId(1))
-        .unwrap();
+    let key = keys.find(|key| shard_of(key, shard_count) == NodeId(1)).unwrap();
     let steps = vec![Step::Add { key, amount: 1 }];
     let mut session = client.session(TIMEOUT).await.unwrap();
     let response = session.call(kv::encode(&Operation::Transact { steps }));

@@ -44,10 +44,7 @@ async fn start<A: LogProtocol>(
     counter: &CommandCounter,
 ) -> ReplicaNode<A> {
     until_port_free(cluster_dir.address(NodeId(id))).await;
-    cluster_dir
-        .start(NodeId(id), counter.clone())
-        .await
-        .unwrap()
+    cluster_dir.start(NodeId(id), counter.clone()).await.unwrap()
 }
 
 async fn wait_until_ready<A: LogProtocol>(node: &ReplicaNode<A>) -> Progress {

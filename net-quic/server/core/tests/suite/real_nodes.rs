@@ -53,13 +53,8 @@ async fn put(client: &Client, sequence: u64, key: &'static str) {
 
 async fn get(client: &Client, sequence: u64, key: &'static str) -> Bytes {
     let key = Bytes::from_static(key.as_bytes());
-    let result = call_until_final(
-        client,
-        CLIENT,
-        sequence,
-        kv::encode(&Operation::Get { key }),
-    )
-    .await;
+    let result =
+        call_until_final(client, CLIENT, sequence, kv::encode(&Operation::Get { key })).await;
     match kv::Outcome::decode(result).unwrap() {
         kv::Outcome::Value { value, .. } => value,
         other => panic!("a value was asked for: {other:?}"),
@@ -85,10 +80,7 @@ async fn a_node_comes_back_from_its_directory<A: Runnable>() {
     let status: serde_json::Value = serde_json::from_str(&status_text).unwrap();
     assert_eq!(status["algorithm"], A::NAME);
     assert_eq!(status["boot"], 1);
-    assert!(
-        status["counts"]["syncs"].as_u64().unwrap() > 0,
-        "{status_text}"
-    );
+    assert!(status["counts"]["syncs"].as_u64().unwrap() > 0, "{status_text}");
 
     nodes.remove(&2).unwrap().shutdown().await.unwrap();
     for sequence in 101..=110 {
@@ -142,26 +134,14 @@ async fn transfers_survive_node_restarts() {
         let client = connect(exchange_addresses(nodes.values())).unwrap();
         transfer(&client, CLIENT, &mut sequence, 20).await;
         committed_count += 20;
-        nodes
-            .remove(&stopped_node)
-            .unwrap()
-            .shutdown()
-            .await
-            .unwrap();
-        nodes.insert(
-            stopped_node,
-            start::<TwoPhase>(&directory, stopped_node).await,
-        );
+        nodes.remove(&stopped_node).unwrap().shutdown().await.unwrap();
+        nodes.insert(stopped_node, start::<TwoPhase>(&directory, stopped_node).await);
     }
     let client = connect(exchange_addresses(nodes.values())).unwrap();
     for (node, delta) in [(1, -2), (2, 1), (3, 1)] {
         let node_holdings = holdings(&client, CLIENT, node).await;
         assert_eq!(node_holdings.len(), 1);
-        assert_eq!(
-            node_holdings[0].delta,
-            delta * committed_count,
-            "node {node}"
-        );
+        assert_eq!(node_holdings[0].delta, delta * committed_count, "node {node}");
     }
     for node in nodes.into_values() {
         node.shutdown().await.unwrap();
@@ -198,10 +178,8 @@ async fn a_session_makes_no_transfer_twice() {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    let (result, arrival_result) = tokio::join!(
-        session.call(second_transfer.clone()),
-        timeout(TIMEOUT, transfer_arrival)
-    );
+    let (result, arrival_result) =
+        tokio::join!(session.call(second_transfer.clone()), timeout(TIMEOUT, transfer_arrival));
     arrival_result.expect("it is committed");
     assert!(matches!(result, Err(SessionError::Unknown)), "{result:?}");
     link.command("clear").unwrap();
@@ -232,8 +210,5 @@ async fn a_directory_that_was_never_formatted_does_not_become_a_node() {
     };
     let error = node::start(settings).await.unwrap_err();
     assert!(matches!(error, node::StartError::Log(_)), "{error}");
-    assert!(
-        !directory.data(NodeId(1)).exists(),
-        "a start leaves nothing behind"
-    );
+    assert!(!directory.data(NodeId(1)).exists(), "a start leaves nothing behind");
 }

@@ -89,13 +89,9 @@ impl Group {
             nodes.push(self.start::<A>(*id, &[1, 2, 3]).await.unwrap());
         }
         let identity = self.identity(Role::Client);
-        let client = Client::connect(
-            exchange_addresses(nodes.iter()),
-            &identity,
-            Limits::default(),
-            None,
-        )
-        .unwrap();
+        let client =
+            Client::connect(exchange_addresses(nodes.iter()), &identity, Limits::default(), None)
+                .unwrap();
         (nodes, client)
     }
 }
@@ -119,13 +115,8 @@ async fn values_are_there_and_continue(client: &Client, run: u64) {
         }
         sequence += 1;
         let value = format!("run {run} of {key}").into();
-        call_until_final(
-            client,
-            id,
-            sequence,
-            kv::encode(&Operation::Put { key: name, value }),
-        )
-        .await;
+        call_until_final(client, id, sequence, kv::encode(&Operation::Put { key: name, value }))
+            .await;
     }
 }
 
@@ -135,10 +126,7 @@ async fn values_open_whole<A: Runnable>() {
     for id in 1..=3 {
         let log = inspect(&group.data(id)).unwrap();
         assert!(log.problem.is_none(), "{log}");
-        assert_eq!(
-            Founding::read(&RealFileSystem, &group.data(id)).unwrap(),
-            None
-        );
+        assert_eq!(Founding::read(&RealFileSystem, &group.data(id)).unwrap(), None);
     }
     for (run, ids) in [[1, 2], [2, 3], [1, 3]].iter().enumerate() {
         let (nodes, client) = group.run::<A>(ids).await;
@@ -149,9 +137,7 @@ async fn values_open_whole<A: Runnable>() {
     }
     // The first start with this release has recorded the initial members.
     for id in 1..=3 {
-        let founding = Founding::read(&RealFileSystem, &group.data(id))
-            .unwrap()
-            .unwrap();
+        let founding = Founding::read(&RealFileSystem, &group.data(id)).unwrap().unwrap();
         assert_eq!(founding.protocol.as_deref(), Some(A::NAME));
         // A snapshot in the log contains the members.
         let founders = match A::CONTRACT {
@@ -159,11 +145,7 @@ async fn values_open_whole<A: Runnable>() {
             _ => Founders::Nodes((1..=3).map(NodeId).collect()),
         };
         assert_eq!(founding.founders, founders);
-        assert_eq!(
-            founding.disks.len(),
-            3,
-            "it has met both others: {founding:?}"
-        );
+        assert_eq!(founding.disks.len(), 3, "it has met both others: {founding:?}");
     }
     // Started alone, node 1 is rejected, or knows from its log that it has peers.
     match group.start::<A>(1, &[1]).await {
@@ -229,8 +211,6 @@ async fn a_directory_whose_log_contains_a_membership_keeps_that() {
     for node in nodes {
         node.shutdown().await.unwrap();
     }
-    let founding = Founding::read(&RealFileSystem, &group.data(1))
-        .unwrap()
-        .unwrap();
+    let founding = Founding::read(&RealFileSystem, &group.data(1)).unwrap().unwrap();
     assert_eq!(founding.founders, Founders::InLog);
 }

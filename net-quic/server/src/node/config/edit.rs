@@ -63,11 +63,7 @@ fn parse(bytes: &[u8]) -> anyhow::Result<DocumentMut> {
     text.parse().or_else(|_| {
         let normalized_text = text::typed(&text);
         let syntax_error = |error: TomlError| {
-            anyhow!(describe_toml_error(
-                error.message(),
-                error.span(),
-                &normalized_text
-            ))
+            anyhow!(describe_toml_error(error.message(), error.span(), &normalized_text))
         };
         normalized_text.parse().map_err(syntax_error)
     })
@@ -100,10 +96,7 @@ fn apply_edits(
         let mut peer = Table::new();
         peer.insert("node", value(i64::from(*node)));
         peer.insert("address", value(address));
-        match document
-            .entry("peer")
-            .or_insert(ArrayOfTables::new().into())
-        {
+        match document.entry("peer").or_insert(ArrayOfTables::new().into()) {
             Item::ArrayOfTables(peer_list) => peer_list.push(peer),
             Item::Value(Value::Array(peer_list)) => peer_list.push(peer.into_inline_table()),
             _ => bail!("`peer` is not a list: write each node as a [[peer]]"),

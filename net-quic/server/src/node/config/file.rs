@@ -24,11 +24,7 @@ impl Config {
         if problems.is_empty() {
             return Ok(config);
         }
-        Err(refusal(format!(
-            "{}: {}",
-            file.display(),
-            problems.join("; ")
-        )))
+        Err(refusal(format!("{}: {}", file.display(), problems.join("; "))))
     }
 
     /// Like [`read`](Self::read), but returns validation problems instead of failing on them.
@@ -42,14 +38,9 @@ impl Config {
             .with_context(|| format!("cannot read {}", file.display()))
             .map_err(refused)?;
         let mut config: Self = toml::from_str(&text).map_err(|error| {
-            let (file, description) = (
-                file.display(),
-                describe_toml_error(error.message(), error.span(), &text),
-            );
-            refusal(format!(
-                "{file}: {description}{}",
-                misplaced_key_hint(error.message())
-            ))
+            let (file, description) =
+                (file.display(), describe_toml_error(error.message(), error.span(), &text));
+            refusal(format!("{file}: {description}{}", misplaced_key_hint(error.message())))
         })?;
         let mut problems = config.problems();
         problems.extend(config.loopback_listen_problem(&text));
@@ -104,10 +95,7 @@ impl Config {
         let mut nodes: Vec<_> = self.peers.iter().map(|peer| peer.node).collect();
         nodes.sort_unstable();
         if let Some(duplicate_pair) = nodes.windows(2).find(|pair| pair[0] == pair[1]) {
-            problems.push(format!(
-                "node {} has two [[peer]] entries",
-                duplicate_pair[0]
-            ));
+            problems.push(format!("node {} has two [[peer]] entries", duplicate_pair[0]));
         }
         // The node's own address matters only if it has to announce it.
         let other_peers = self.peers.iter().filter(|peer| peer.node != self.node);
@@ -153,9 +141,7 @@ impl Config {
             ("authority", Some(&identity.authority)),
             ("revoked", identity.revoked.as_ref()),
         ];
-        let paths = paths
-            .into_iter()
-            .filter_map(|(key, path)| Some((key, path?.display())));
+        let paths = paths.into_iter().filter_map(|(key, path)| Some((key, path?.display())));
         let paths = paths.map(|(key, path)| (key, path.to_string()));
         let tilde_paths =
             paths.filter(|(_, path)| path.starts_with('~') && !directory.join(path).exists());
@@ -200,11 +186,7 @@ pub(super) fn describe_toml_error(message: &str, span: Option<Range<usize>>, tex
     };
     let line_index = preceding_text.matches('\n').count();
     let advice = text.lines().nth(line_index).and_then(missing_quotes_hint);
-    format!(
-        "line {}: {message}{}",
-        line_index + 1,
-        advice.unwrap_or_default()
-    )
+    format!("line {}: {message}{}", line_index + 1, advice.unwrap_or_default())
 }
 
 /// Advice for a line such as `commit_delay = 2ms`, whose value TOML takes for a malformed number.

@@ -74,11 +74,7 @@ pub struct Config {
     pub coordinator: Coordinator,
     /// Number of replicated logs per node. Must be the same on all nodes and never change, because
     /// it determines the group of each key.
-    #[serde(
-        default = "one",
-        deserialize_with = "units::count",
-        skip_serializing_if = "is_one"
-    )]
+    #[serde(default = "one", deserialize_with = "units::count", skip_serializing_if = "is_one")]
     pub groups: u32,
     /// Number of shards of twophase, each a Raft group on all nodes. Fixed, like `groups`. If
     /// `None`, the nodes themselves are the participants.
@@ -282,10 +278,7 @@ impl Config {
 
     /// The addresses of all nodes, including this one if it is known.
     pub fn hosts(&self) -> BTreeMap<NodeId, HostAddress> {
-        let own_address = self
-            .announced()
-            .ok()
-            .map(|own_address| (NodeId(self.node), own_address));
+        let own_address = self.announced().ok().map(|own_address| (NodeId(self.node), own_address));
         self.others().into_iter().chain(own_address).collect()
     }
 
@@ -317,10 +310,7 @@ impl Config {
             return preferred_node.map(|node| (node, 1)).into_iter().collect();
         }
         let ascending_preference = self.preferred_leaders.iter().rev();
-        ascending_preference
-            .map(|node| NodeId(*node))
-            .zip(1..)
-            .collect()
+        ascending_preference.map(|node| NodeId(*node)).zip(1..).collect()
     }
 
     /// The nodes that the file or the supervisor lists, sorted by ID.
@@ -338,8 +328,7 @@ impl Config {
     #[doc(alias = "node_count")]
     pub fn nodes(&self) -> u16 {
         let peer_count = u16::try_from(self.peers.len()).unwrap_or(u16::MAX);
-        self.supervisor
-            .map_or(peer_count, |supervisor| supervisor.node_count)
+        self.supervisor.map_or(peer_count, |supervisor| supervisor.node_count)
     }
 
     /// The durability setting in the library's terms.
@@ -354,22 +343,14 @@ impl Config {
     pub fn disks(&self) -> BTreeMap<NodeId, DiskId> {
         let disk_of = |peer: &Peer| Some((NodeId(peer.node), peer.disk?.0));
         let own_disk = self.disk.map(|disk| (NodeId(self.node), disk.0));
-        self.peers
-            .iter()
-            .filter_map(disk_of)
-            .chain(own_disk)
-            .collect()
+        self.peers.iter().filter_map(disk_of).chain(own_disk).collect()
     }
 }
 
 /// The preferred leader of one of several groups, assigned round-robin. `None` if `nodes` is empty.
 pub fn preferred_leader(group: GroupId, nodes: &[NodeId]) -> Option<NodeId> {
     let group_index = group.0.saturating_sub(1) as usize;
-    nodes
-        .iter()
-        .copied()
-        .cycle()
-        .nth(group_index % nodes.len().max(1))
+    nodes.iter().copied().cycle().nth(group_index % nodes.len().max(1))
 }
 
 const fn one() -> u32 {

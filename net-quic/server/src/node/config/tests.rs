@@ -38,30 +38,10 @@ fn relative_paths_are_relative_to_the_file() {
 #[test]
 fn an_invalid_file_gets_one_line_with_the_problem_and_its_location() {
     for (case_name, old_text, new_text, expected) in [
-        (
-            "missing",
-            "node = 1\nlisten",
-            "listen",
-            "missing field `node`",
-        ),
-        (
-            "unknown",
-            "data =",
-            "date =",
-            "line 5: unknown field `date`",
-        ),
-        (
-            "zero",
-            "node = 1\nlisten",
-            "node = 0\nlisten",
-            "numbered from 1",
-        ),
-        (
-            "alone",
-            "[[peer]]\nnode = 1",
-            "[[peer]]\nnode = 2",
-            "no [[peer]] for node 1",
-        ),
+        ("missing", "node = 1\nlisten", "listen", "missing field `node`"),
+        ("unknown", "data =", "date =", "line 5: unknown field `date`"),
+        ("zero", "node = 1\nlisten", "node = 0\nlisten", "numbered from 1"),
+        ("alone", "[[peer]]\nnode = 1", "[[peer]]\nnode = 2", "no [[peer]] for node 1"),
         (
             "no group",
             "node = 1\nlisten",
@@ -86,18 +66,8 @@ fn an_invalid_file_gets_one_line_with_the_problem_and_its_location() {
             "groups = 3\njoins = { again = 7 }\nnode = 1\nlisten",
             "write joins = \"new\"",
         ),
-        (
-            "port",
-            "4700\"\ndata",
-            "0\"\ndata",
-            "port 0 requires a supervisor",
-        ),
-        (
-            "listen",
-            "127.0.0.1:4700\"\ndata",
-            "here\"\ndata",
-            "line 4: `here` has no port",
-        ),
+        ("port", "4700\"\ndata", "0\"\ndata", "port 0 requires a supervisor"),
+        ("listen", "127.0.0.1:4700\"\ndata", "here\"\ndata", "line 4: `here` has no port"),
         (
             "everywhere",
             "[[peer]]",
@@ -131,9 +101,7 @@ fn an_invalid_file_gets_one_line_with_the_problem_and_its_location() {
     ] {
         let text = VALID_CONFIG.replacen(old_text, new_text, 1);
         assert_ne!(text, VALID_CONFIG, "{case_name}");
-        let error = read_config(case_name, &text)
-            .expect_err(case_name)
-            .to_string();
+        let error = read_config(case_name, &text).expect_err(case_name).to_string();
         assert!(error.contains(expected), "{error}");
         assert_eq!(error.lines().count(), 1, "{error}");
     }
@@ -147,14 +115,8 @@ fn values_take_the_units_of_flags() {
     let config = read_config("units", &format!("{lines}{VALID_CONFIG}")).expect("it is good");
     assert_eq!(config.log_memory, Some(8 << 20));
     assert_eq!(config.snapshot_bytes, 64 << 20);
-    assert_eq!(
-        (config.clients, config.open_calls_max),
-        (Some(2000), Some(1000))
-    );
-    assert_eq!(
-        config.idle_poll.map(String::from).as_deref(),
-        Some("1500ns")
-    );
+    assert_eq!((config.clients, config.open_calls_max), (Some(2000), Some(1000)));
+    assert_eq!(config.idle_poll.map(String::from).as_deref(), Some("1500ns"));
 }
 
 #[test]
@@ -172,10 +134,7 @@ fn an_error_in_a_quantity_shows_a_valid_example() {
     ] {
         let error = read_config("quantity", &format!("{line}{VALID_CONFIG}")).expect_err(line);
         let error = error.to_string();
-        assert!(
-            error.contains("line 1: ") && error.contains(advice),
-            "{error}"
-        );
+        assert!(error.contains("line 1: ") && error.contains(advice), "{error}");
         assert_eq!(error.lines().count(), 1, "{error}");
     }
 }
@@ -184,9 +143,7 @@ fn an_error_in_a_quantity_shows_a_valid_example() {
 #[test]
 fn an_unknown_key_gets_no_advice_to_move_it() {
     let text = VALID_CONFIG.replacen("authority", "autority", 1);
-    let error = read_config("typo", &text)
-        .expect_err("no such key")
-        .to_string();
+    let error = read_config("typo", &text).expect_err("no such key").to_string();
     assert!(error.contains("unknown field `autority`"), "{error}");
     assert!(!error.contains("above `[identity]`"), "{error}");
 }
@@ -199,11 +156,7 @@ fn peers_receive_the_advertised_address_and_not_the_listen_address() {
     assert_eq!(announced_address.as_deref(), Ok("127.0.0.1:4700"));
     let mut single_node = config;
     single_node.peers[0].address = "0.0.0.0:4700".to_owned();
-    assert_eq!(
-        single_node.problems(),
-        [""; 0],
-        "as before, it need not be reached"
-    );
+    assert_eq!(single_node.problems(), [""; 0], "as before, it need not be reached");
     let reason = single_node.announced().expect_err("no node is there");
     assert!(reason.contains("to listen at"), "{reason}");
     single_node.peers.clear();
@@ -222,25 +175,14 @@ fn leaders_of_many_groups_are_spread_unless_the_file_prefers_some() {
     assert_eq!(groups, [1, 2, 3].map(GroupId));
     let weights = |config: &Config| {
         let voters = config.founders();
-        let weights = groups
-            .iter()
-            .map(|group| config.leader_weights(*group, &voters));
+        let weights = groups.iter().map(|group| config.leader_weights(*group, &voters));
         weights.collect::<Vec<_>>()
     };
-    assert_eq!(
-        weights(&config),
-        [1, 4, 1].map(|node| [(NodeId(node), 1)].into())
-    );
+    assert_eq!(weights(&config), [1, 4, 1].map(|node| [(NodeId(node), 1)].into()));
     config.preferred_leaders = vec![4];
-    assert_eq!(
-        weights(&config),
-        [4; 3].map(|node| [(NodeId(node), 1)].into())
-    );
+    assert_eq!(weights(&config), [4; 3].map(|node| [(NodeId(node), 1)].into()));
     config.groups = 1;
-    assert!(
-        config.group_ids().eq([GroupId(0)]),
-        "as clients mean who name none"
-    );
+    assert!(config.group_ids().eq([GroupId(0)]), "as clients mean who name none");
 }
 
 #[test]
@@ -265,10 +207,7 @@ fn a_node_does_not_listen_at_a_name_that_other_machines_cannot_reach() {
     read_config("all here", &with_peer("127.0.0.1:4701")).expect("both are on this machine");
     let error = read_config("own name", &with_peer("10.0.0.2:4700")).expect_err("it is elsewhere");
     let error = error.to_string();
-    assert!(
-        error.contains("where 10.0.0.2:4700 cannot reach it"),
-        "{error}"
-    );
+    assert!(error.contains("where 10.0.0.2:4700 cannot reach it"), "{error}");
     assert!(error.contains("write \"[::]:4700\""), "{error}");
 }
 
@@ -300,10 +239,8 @@ fn keys_are_set_once_and_comments_stay() {
     let text = "algorithm = \"raft\" # Ann’s\n# above\njoins = \"founds\" # beside\n\n[[peer]]\ndisk = \"7\"\n";
     fs::write(&file, text).expect("a file");
     for readmitted_at in [7, 12] {
-        let values = [
-            ("joins", format!("{{ again = {readmitted_at} }}")),
-            ("disk", "\"5\"".to_owned()),
-        ];
+        let values =
+            [("joins", format!("{{ again = {readmitted_at} }}")), ("disk", "\"5\"".to_owned())];
         set_values(&file, &values).expect("it is ours");
     }
     let written_text = fs::read_to_string(&file).expect("it is ours");
@@ -318,11 +255,7 @@ fn new_peers_are_appended() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("node.toml");
     fs::write(&file, VALID_CONFIG.trim_end()).expect("the test directory is writable");
-    let peers = [2, 3].map(|node| Peer {
-        node,
-        address: format!("db{node}:4700"),
-        disk: None,
-    });
+    let peers = [2, 3].map(|node| Peer { node, address: format!("db{node}:4700"), disk: None });
     let joins = [("joins", "{ again = 12 }".to_owned())];
     set_values_and_add_peers(&file, &joins, &peers).expect("it is ours");
     let config = Config::read(&file).expect("it is good");
@@ -378,10 +311,7 @@ joins = {{
     );
     fs::write(&file, &text).expect("the test directory is writable");
     let old_config = Config::read(&file).expect("it is good");
-    let values = [
-        ("disk", "\"5\"".to_owned()),
-        ("joins", "{ again = 12 }".to_owned()),
-    ];
+    let values = [("disk", "\"5\"".to_owned()), ("joins", "{ again = 12 }".to_owned())];
     set_values(&file, &values).expect("it is ours");
     let new_config = Config::read(&file).expect("it is good");
     assert_eq!(new_config.peers, old_config.peers);
@@ -406,16 +336,10 @@ fn invisible_characters_are_skipped_in_addresses_and_disks() {
 fn a_serialized_configuration_reads_back_unchanged() {
     let mut config = read_config("round", VALID_CONFIG).expect("it is good");
     config.peers.clear();
-    config.supervisor = Some(Supervisor {
-        process_id: 7,
-        node_count: 3,
-        injects_disk_faults: true,
-    });
+    config.supervisor =
+        Some(Supervisor { process_id: 7, node_count: 3, injects_disk_faults: true });
     config.election_timeout = Some(Duration::from_millis(1_500).into());
-    config.link = Some(Link {
-        seed: 3,
-        commands: vec!["delay 20ms".to_owned()],
-    });
+    config.link = Some(Link { seed: 3, commands: vec!["delay 20ms".to_owned()] });
     let text = toml::to_string(&config).expect("it can be written");
     assert_eq!(read_config("again", &text).expect("it can be read"), config);
 }
@@ -436,9 +360,7 @@ fn a_wildcard_listen_address_needs_no_ipv6() {
 #[test]
 fn the_manual_explains_every_key() {
     let text = VALID_CONFIG.replacen("data =", "date =", 1);
-    let error = read_config("keys", &text)
-        .expect_err("no such key")
-        .to_string();
+    let error = read_config("keys", &text).expect_err("no such key").to_string();
     let (_, keys) = error.split_once("expected one of").expect("a list");
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
     let page = fs::read_to_string(page).expect("it is there");
@@ -446,14 +368,7 @@ fn the_manual_explains_every_key() {
     let keys: Vec<_> = keys.split('`').skip(1).step_by(2).collect();
     assert!(keys.len() > 15, "{error}");
     for key in keys {
-        let spellings = [
-            format!("`{key}`"),
-            format!("`[{key}]`"),
-            format!("`[[{key}]]`"),
-        ];
-        assert!(
-            spellings.iter().any(|spelling| page.contains(spelling)),
-            "{key}"
-        );
+        let spellings = [format!("`{key}`"), format!("`[{key}]`"), format!("`[[{key}]]`")];
+        assert!(spellings.iter().any(|spelling| page.contains(spelling)), "{key}");
     }
 }

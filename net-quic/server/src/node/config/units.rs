@@ -22,9 +22,8 @@ impl From<Span> for String {
     fn from(span: Span) -> Self {
         let nanos = span.0.as_nanos();
         let units = [("s", 1_000_000_000), ("ms", 1_000_000), ("us", 1_000)];
-        let exact_unit = units
-            .into_iter()
-            .find(|(_, unit_nanos)| nanos.is_multiple_of(*unit_nanos));
+        let exact_unit =
+            units.into_iter().find(|(_, unit_nanos)| nanos.is_multiple_of(*unit_nanos));
         let (unit, unit_nanos) = exact_unit.unwrap_or(("ns", 1));
         format!("{}{unit}", nanos / unit_nanos)
     }
@@ -80,10 +79,7 @@ pub(super) fn options<'de, D: Deserializer<'de>>(
         toml::Value::Boolean(false) => (name, "off".to_owned()),
         other => (name, other.to_string()),
     };
-    Ok(toml::Table::deserialize(deserializer)?
-        .into_iter()
-        .map(as_text)
-        .collect())
+    Ok(toml::Table::deserialize(deserializer)?.into_iter().map(as_text).collect())
 }
 
 /// A value of any type as text, so that every mistake gets the parser's message and its example.

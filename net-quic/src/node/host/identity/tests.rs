@@ -34,17 +34,11 @@ fn install_roster(
         disk,
         context: Bytes::new(),
     });
-    let members = Membership {
-        voters: voters.into(),
-        ..Membership::default()
-    };
+    let members = Membership { voters: voters.into(), ..Membership::default() };
     let (index, commit_index) = (Index(index), Index(commit_index));
     let standing = (replica.own_disk).standing(replica.node, [(index, &members)], commit_index);
     let rosters = [Roster::new(index, members, commit_index, standing)];
-    replica.follow_membership(
-        Some(watch::channel(rosters.into()).1),
-        watch::channel(None).1,
-    );
+    replica.follow_membership(Some(watch::channel(rosters.into()).1), watch::channel(None).1);
 }
 
 /// Node 1, whose log lists node 3 as `listed_disk`. Node 3 is connected with `disk`.
@@ -74,11 +68,7 @@ fn initial_replica(disk: DiskId) -> ReplicaIdentity {
 }
 
 fn reaches(from: &ReplicaIdentity, to: &ReplicaIdentity) -> bool {
-    to.accepts(
-        from.node,
-        from.receiver_identity(to.node),
-        from.sender_claim(),
-    )
+    to.accepts(from.node, from.receiver_identity(to.node), from.sender_claim())
 }
 
 #[test]
@@ -102,10 +92,7 @@ fn a_late_message_of_a_removed_replica_is_rejected() {
     let accepted = [0, 812, 900]
         .map(|removed_through| reaches(&joining_replica(DISK, removed_through), &leader));
     assert_eq!(accepted, [false, true, true]);
-    assert!(reaches(
-        &joining_replica(DISK, 812),
-        &node_1_replica(UNNAMED_DISK, DISK)
-    ));
+    assert!(reaches(&joining_replica(DISK, 812), &node_1_replica(UNNAMED_DISK, DISK)));
 }
 
 #[test]
@@ -115,10 +102,7 @@ fn an_initial_member_that_was_added_again_with_its_disk_is_the_same_replica() {
         reaches(&node_1_replica(DISK, DISK), &initial_member)
             && reaches(&node_1_replica(UNNAMED_DISK, DISK), &initial_member)
     );
-    assert!(!reaches(
-        &node_1_replica(identity(DISK, Lsn(812)), DISK),
-        &initial_member
-    ));
+    assert!(!reaches(&node_1_replica(identity(DISK, Lsn(812)), DISK), &initial_member));
     assert!(reaches(&initial_member, &node_1_replica(DISK, DISK)));
 }
 
@@ -126,39 +110,22 @@ fn an_initial_member_that_was_added_again_with_its_disk_is_the_same_replica() {
 #[test]
 fn an_empty_disk_is_accepted_once_the_group_has_readmitted_it() {
     let blank_replica = initial_replica(BLANK_DISK);
-    assert!(!reaches(
-        &blank_replica,
-        &node_1_replica(UNNAMED_DISK, BLANK_DISK)
-    ));
-    assert!(reaches(
-        &blank_replica,
-        &node_1_replica(BLANK_DISK, BLANK_DISK)
-    ));
+    assert!(!reaches(&blank_replica, &node_1_replica(UNNAMED_DISK, BLANK_DISK)));
+    assert!(reaches(&blank_replica, &node_1_replica(BLANK_DISK, BLANK_DISK)));
     assert!(!reaches(&blank_replica, &node_1_replica(DISK, BLANK_DISK)));
-    assert!(reaches(
-        &added_replica(BLANK_DISK, 14, 14),
-        &node_1_replica(UNNAMED_DISK, BLANK_DISK)
-    ));
+    assert!(reaches(&added_replica(BLANK_DISK, 14, 14), &node_1_replica(UNNAMED_DISK, BLANK_DISK)));
 }
 
 #[test]
 fn a_node_that_has_missed_a_readmission_and_the_new_disk_reach_each_other() {
-    let (lagging_replica, new_replica) = (
-        node_1_replica(DISK, BLANK_DISK),
-        added_replica(BLANK_DISK, 14, 14),
-    );
+    let (lagging_replica, new_replica) =
+        (node_1_replica(DISK, BLANK_DISK), added_replica(BLANK_DISK, 14, 14));
     assert!(
         !reaches(&added_replica(BLANK_DISK, 14, 13), &lagging_replica),
         "that entry may be lost"
     );
-    assert!(
-        !lagging_replica.should_warn(NODE_3, BLANK_DISK),
-        "no warning was logged"
-    );
-    assert!(
-        !reaches(&added_replica(BLANK_DISK, 5, 5), &lagging_replica),
-        "it is the earlier disk"
-    );
+    assert!(!lagging_replica.should_warn(NODE_3, BLANK_DISK), "no warning was logged");
+    assert!(!reaches(&added_replica(BLANK_DISK, 5, 5), &lagging_replica), "it is the earlier disk");
     assert!(!reaches(&lagging_replica, &new_replica));
     assert!(reaches(&new_replica, &lagging_replica) && reaches(&lagging_replica, &new_replica));
     assert!(
@@ -172,10 +139,7 @@ fn a_disk_that_comes_back_after_its_successor_is_rejected() {
     let (lagging_replica, old_replica) = (node_1_replica(DISK, DISK), added_replica(DISK, 9, 9));
     assert!(reaches(&old_replica, &lagging_replica));
     let successor_claim = Claim::new(BLANK_DISK, Standing::Added(Index(14)));
-    assert_eq!(
-        lagging_replica.check_claim(NODE_3, &successor_claim),
-        Ok(())
-    );
+    assert_eq!(lagging_replica.check_claim(NODE_3, &successor_claim), Ok(()));
     assert!(!reaches(&old_replica, &lagging_replica));
 }
 

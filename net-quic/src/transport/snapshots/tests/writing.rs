@@ -41,9 +41,8 @@ async fn no_snapshot_is_written_after_its_replica_stops() {
         drop(drop_guard);
         Bytes::new()
     };
-    let mut snapshot_saves = write_snapshot(group_5, Box::new(make_chunk))
-        .last_save_error
-        .subscribe();
+    let mut snapshot_saves =
+        write_snapshot(group_5, Box::new(make_chunk)).last_save_error.subscribe();
     for group in [group_1, group_5] {
         endpoint.unregister_group(group);
     }
@@ -56,11 +55,7 @@ async fn no_snapshot_is_written_after_its_replica_stops() {
     assert!(snapshot_saves.borrow().is_some());
     assert_eq!(file_names(&directory(group_5)), [""; 0]);
     writes_finished.await.unwrap();
-    assert_eq!(
-        file_names(&directory(group_1)),
-        [""; 0],
-        "it was being written"
-    );
+    assert_eq!(file_names(&directory(group_1)), [""; 0], "it was being written");
     for transfers in writers {
         blocking(move || transfers.wait_until_written()).await;
     }
@@ -192,21 +187,12 @@ fn no_snapshot_is_deleted_after_its_replica_stops() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         let transfers = transfers_in(dir, &endpoint);
-        let (keeper, mut snapshot_saves) = (
-            SnapshotKeeperAdapter(Arc::clone(&transfers)),
-            transfers.last_save_error.subscribe(),
-        );
+        let (keeper, mut snapshot_saves) =
+            (SnapshotKeeperAdapter(Arc::clone(&transfers)), transfers.last_save_error.subscribe());
         for snapshot_number in 1..=3 {
             let (id, index) = (SnapshotId(snapshot_number.into()), Index(snapshot_number));
             let chunks = Chunks::new(std::iter::empty());
-            keeper.keep(
-                Manifest {
-                    id,
-                    index,
-                    ..manifest()
-                },
-                chunks,
-            );
+            keeper.keep(Manifest { id, index, ..manifest() }, chunks);
             snapshot_saves.changed().await.unwrap();
         }
         let file_count_after_checkpoint = async |snapshot_number| {

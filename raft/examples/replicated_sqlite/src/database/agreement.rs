@@ -155,11 +155,7 @@ fn contents(database: &Database) -> Vec<Vec<Value>> {
         let Value::Text(table) = &row[0] else {
             panic!("{row:?} is not a name");
         };
-        let filter = if table == APPLIED_TABLE {
-            "WHERE entry > 0"
-        } else {
-            ""
-        };
+        let filter = if table == APPLIED_TABLE { "WHERE entry > 0" } else { "" };
         contents.extend(select(&format!("SELECT * FROM {table} {filter}")));
     }
     contents
@@ -168,14 +164,10 @@ fn contents(database: &Database) -> Vec<Vec<Value>> {
 /// Runs `operation` with at most about 1 MiB of SQLite's heap free. Returns `None` if the node stops.
 fn with_little_memory<T>(random: &mut Random, operation: impl FnOnce() -> T) -> Option<T> {
     const BLOCK: [u8; 2048] = [0; 2048];
-    let (connection, block_count) = (
-        Connection::open_in_memory().unwrap(),
-        HEAP_BYTES_MAX / BLOCK.len(),
-    );
+    let (connection, block_count) =
+        (Connection::open_in_memory().unwrap(), HEAP_BYTES_MAX / BLOCK.len());
     // SQLite copies each parameter to its heap.
-    let mut ballast = connection
-        .prepare(&format!("SELECT ?{block_count}"))
-        .unwrap();
+    let mut ballast = connection.prepare(&format!("SELECT ?{block_count}")).unwrap();
     let first_failed_block =
         (1..=block_count).find(|block| ballast.raw_bind_parameter(*block, BLOCK).is_err());
     assert!(first_failed_block.is_some(), "the heap has no limit");
@@ -231,9 +223,7 @@ fn check_replicas_agree(seed: u64, is_short_of_memory: bool) {
         if random.below(2) == 0 {
             restarting_replica.end_batch();
             if random.below(30) == 0 {
-                restarting_replica
-                    .restore(restarting_replica.snapshot())
-                    .unwrap();
+                restarting_replica.restore(restarting_replica.snapshot()).unwrap();
             }
         }
         // Without `end_batch`, this is a crash that loses the open batch.
@@ -247,18 +237,10 @@ fn check_replicas_agree(seed: u64, is_short_of_memory: bool) {
         is_short_of_memory,
         "seed {seed}: {stop_count}, {survival_count}"
     );
-    assert_eq!(
-        contents(&restarting_replica),
-        contents(&steady_replica),
-        "seed {seed}"
-    );
+    assert_eq!(contents(&restarting_replica), contents(&steady_replica), "seed {seed}");
     steady_replica.end_batch();
     restarting_replica.end_batch();
-    assert_eq!(
-        checksum_of(&restarting_replica),
-        checksum_of(&steady_replica),
-        "seed {seed}"
-    );
+    assert_eq!(checksum_of(&restarting_replica), checksum_of(&steady_replica), "seed {seed}");
 }
 
 /// `SEEDS=1000 cargo test agree` runs more seeds.
@@ -273,7 +255,5 @@ fn a_replica_that_restarts_agrees_with_one_that_does_not() {
 
 #[test]
 fn a_replica_that_is_short_of_memory_agrees_or_stops() {
-    with_heap_limit(HEAP_BYTES_MAX, || {
-        seeds().for_each(|seed| check_replicas_agree(seed, true))
-    });
+    with_heap_limit(HEAP_BYTES_MAX, || seeds().for_each(|seed| check_replicas_agree(seed, true)));
 }

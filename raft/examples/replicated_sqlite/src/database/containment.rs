@@ -13,24 +13,14 @@ pub fn with_heap_limit(heap_bytes_max: usize, test: impl FnOnce()) {
     const IS_CHILD: &str = "HAS_HEAP_LIMIT";
     if env::var_os(IS_CHILD).is_some() {
         let connection = Connection::open_in_memory().unwrap();
-        connection
-            .pragma_update(None, "hard_heap_limit", heap_bytes_max)
-            .unwrap();
+        connection.pragma_update(None, "hard_heap_limit", heap_bytes_max).unwrap();
         return test();
     }
     let mut child = Command::new(env::current_exe().unwrap());
     child.args(["--exact", thread::current().name().unwrap()]);
-    let output = child
-        .env(IS_CHILD, "1")
-        .env("RUST_BACKTRACE", "0")
-        .output()
-        .unwrap();
+    let output = child.env(IS_CHILD, "1").env("RUST_BACKTRACE", "0").output().unwrap();
     let report = String::from_utf8_lossy(&output.stdout);
-    assert!(
-        report.contains("ok. 1 passed"),
-        "{}: {report}",
-        output.status
-    );
+    assert!(report.contains("ok. 1 passed"), "{}: {report}", output.status);
 }
 
 #[test]
@@ -47,40 +37,23 @@ fn statements_that_would_take_gigabytes_are_rejected() {
         let wide_expression: Vec<_> = (0..120).map(|number| format!("s || {number}")).collect();
         let wide_expression = format!("length(max({}))", wide_expression.join(","));
         for (select, reason) in [
-            (
-                endless_select("'x'", "s || s", "typeof(s)"),
-                "a value has more",
-            ),
+            (endless_select("'x'", "s || s", "typeof(s)"), "a value has more"),
             (endless_select("'x'", "s || s", &wide_expression), "256 MiB"),
             (
                 endless_select("hex(zeroblob(30000))", "s", "json_group_array(s)"),
                 "a value has more",
             ),
-            (
-                "SELECT printf('%*d', 900000000, 1)".into(),
-                "a value has more",
-            ),
+            ("SELECT printf('%*d', 900000000, 1)".into(), "a value has more"),
         ] {
             reject(database, &format!("INSERT INTO t {select}"), reason);
             // A query may reach its time limit first.
             let outcome = database.query(select.as_bytes());
-            assert!(
-                matches!(outcome, Err(Failure::Rejected(_) | Failure::TooLong)),
-                "{outcome:?}"
-            );
+            assert!(matches!(outcome, Err(Failure::Rejected(_) | Failure::TooLong)), "{outcome:?}");
         }
         let rows: Vec<_> = (0..10_000).map(|number| format!("({number})")).collect();
-        accept(
-            database,
-            &format!("INSERT INTO t VALUES {}", rows.join(",")),
-            "",
-        );
+        accept(database, &format!("INSERT INTO t VALUES {}", rows.join(",")), "");
         accept(database, "INSERT INTO t VALUES (zeroblob(16000000))", "");
-        accept(
-            database,
-            "SELECT hex(substr(x, -1)) FROM t WHERE rowid = 10001",
-            "00",
-        );
+        accept(database, "SELECT hex(substr(x, -1)) FROM t WHERE rowid = 10001", "00");
     });
 }
 
@@ -125,9 +98,7 @@ fn replaced_functions_return_what_the_originals_do() {
         "length(printf('%*d', 100000, 1))",
     ] {
         let sql = format!("SELECT group_concat(quote(x)) FROM (SELECT {expression} AS x FROM t)");
-        let expected: String = plain_connection
-            .query_row(&sql, [], |row| row.get(0))
-            .unwrap();
+        let expected: String = plain_connection.query_row(&sql, [], |row| row.get(0)).unwrap();
         accept(database, &sql, &expected);
     }
 }
@@ -136,18 +107,10 @@ fn replaced_functions_return_what_the_originals_do() {
 fn no_object_of_a_client_changes_the_queries_of_the_replica() {
     let directory = Directory::new();
     let mut database = directory.open();
-    for pragma in [
-        "foreign_key_list",
-        "table_info",
-        "table_xinfo",
-        "user_version",
-        "application_id",
-    ] {
-        accept(
-            &mut database,
-            &format!("CREATE VIEW pragma_{pragma} AS SELECT random()"),
-            "",
-        );
+    for pragma in
+        ["foreign_key_list", "table_info", "table_xinfo", "user_version", "application_id"]
+    {
+        accept(&mut database, &format!("CREATE VIEW pragma_{pragma} AS SELECT random()"), "");
     }
     let create_tables_sql =
         "CREATE TABLE Parent (x PRIMARY KEY, _rowid_); INSERT INTO parent VALUES ('{', 1);
@@ -155,22 +118,14 @@ fn no_object_of_a_client_changes_the_queries_of_the_replica() {
         CREATE TABLE copy AS SELECT x FROM parent";
     accept(&mut database, create_tables_sql, "");
     accept(&mut database, "ALTER TABLE copy ADD fails AS (json(x))", "");
-    reject(
-        &mut database,
-        "CREATE TABLE u AS SELECT x, x, x, x, x, x, x FROM copy",
-        "random names",
-    );
+    reject(&mut database, "CREATE TABLE u AS SELECT x, x, x, x, x, x, x FROM copy", "random names");
     let checksum = checksum_of(&database);
     drop(database);
 
     let database = directory.open();
     assert!(database.unbatched_tables.contains("parent"));
     assert_eq!(checksum_of(&database), checksum);
-    database
-        .writer
-        .connection
-        .execute_batch("UPDATE parent SET rowid = 9")
-        .unwrap();
+    database.writer.connection.execute_batch("UPDATE parent SET rowid = 9").unwrap();
     assert_ne!(checksum_of(&database), checksum);
 }
 

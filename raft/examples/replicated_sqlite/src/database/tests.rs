@@ -24,9 +24,7 @@ impl Directory {
         let files = fs::read_dir(self.0.path()).unwrap();
         let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
         let database_files = ["sqlite", "sqlite-wal", "sqlite-shm", "sqlite.lock"];
-        names
-            .filter(|name| !database_files.contains(&name.as_str()))
-            .collect()
+        names.filter(|name| !database_files.contains(&name.as_str())).collect()
     }
 }
 
@@ -95,46 +93,29 @@ fn failed_copy_leaves_no_files() {
 
     // SQLite cannot copy a database while the same connection is writing.
     apply(&mut database, "CREATE TABLE t (x)").unwrap();
-    database
-        .writer
-        .connection
-        .execute_batch("BEGIN IMMEDIATE")
-        .unwrap();
+    database.writer.connection.execute_batch("BEGIN IMMEDIATE").unwrap();
     let copy_result = Backup::copy(&database.writer.connection, &database.file);
     assert!(copy_result.is_err());
     assert_eq!(directory.leftover_files(), [""; 0]);
-    database
-        .writer
-        .connection
-        .execute_batch("ROLLBACK")
-        .unwrap();
+    database.writer.connection.execute_batch("ROLLBACK").unwrap();
 
-    let chunks = ["half".into()].into_iter().chain(std::iter::from_fn(|| {
-        panic!("the snapshot cannot be read any more")
-    }));
+    let chunks = ["half".into()]
+        .into_iter()
+        .chain(std::iter::from_fn(|| panic!("the snapshot cannot be read any more")));
     let restore_result = catch_unwind(AssertUnwindSafe(|| database.restore(chunks)));
     assert!(restore_result.is_err());
     assert_eq!(directory.leftover_files(), [""; 0]);
     let garbage_restore_result = database.restore(["no database".into()].into_iter());
-    assert_eq!(
-        garbage_restore_result,
-        Err("the snapshot is not a SQLite database")
-    );
+    assert_eq!(garbage_restore_result, Err("the snapshot is not a SQLite database"));
 
     let empty_restore_result = database.restore(std::iter::empty());
-    assert_eq!(
-        empty_restore_result,
-        Err("the snapshot lacks the table replica_applied")
-    );
+    assert_eq!(empty_restore_result, Err("the snapshot lacks the table replica_applied"));
 
     let other_directory = Directory::new();
     let mut copy = other_directory.open();
     copy.restore(database.snapshot()).unwrap();
     assert_eq!(copy.applied(), Index(1));
-    assert_eq!(
-        (directory.leftover_files(), other_directory.leftover_files()),
-        (vec![], vec![])
-    );
+    assert_eq!((directory.leftover_files(), other_directory.leftover_files()), (vec![], vec![]));
 }
 
 #[test]
@@ -162,28 +143,16 @@ fn deterministic_error_is_a_rejection() {
     assert_eq!(apply(&mut database, create_tables_sql), Ok(String::new()));
     for (text, expected_reason) in [
         // For these, SQLite returns the error codes of a corrupt file and of a full disk.
-        (
-            "INSERT INTO words (words) VALUES ('integrity-check')",
-            "malformed",
-        ),
+        ("INSERT INTO words (words) VALUES ('integrity-check')", "malformed"),
         ("INSERT INTO t DEFAULT VALUES", "the last rowid"),
-        (
-            "INSERT INTO people VALUES (9223372036854775807, 'Bob'), (NULL, 'Eve')",
-            "the last rowid",
-        ),
+        ("INSERT INTO people VALUES (9223372036854775807, 'Bob'), (NULL, 'Eve')", "the last rowid"),
         (
             "INSERT OR IGNORE INTO people VALUES (9223372036854775807, 'Ada'), (NULL, 'Eve')",
             "the last rowid",
         ),
         // For this, it returns the error code of a database locked by another connection.
-        (
-            "CREATE VIRTUAL TABLE notes USING fts4 (content='notes')",
-            "recursively",
-        ),
-        (
-            "INSERT OR ROLLBACK INTO t VALUES (9223372036854775806)",
-            "UNIQUE",
-        ),
+        ("CREATE VIRTUAL TABLE notes USING fts4 (content='notes')", "recursively"),
+        ("INSERT OR ROLLBACK INTO t VALUES (9223372036854775806)", "UNIQUE"),
         (
             "UPDATE sqlite_sequence SET seq = 9223372036854775807; INSERT INTO t DEFAULT VALUES",
             "the last rowid",
@@ -193,10 +162,7 @@ fn deterministic_error_is_a_rejection() {
         assert!(reason.contains(expected_reason), "{reason}");
     }
     assert_eq!(
-        apply(
-            &mut database,
-            "ALTER TABLE t RENAME TO u; DROP TABLE u; DROP TABLE words"
-        ),
+        apply(&mut database, "ALTER TABLE t RENAME TO u; DROP TABLE u; DROP TABLE words"),
         Ok(String::new())
     );
     assert_eq!(database.applied(), Index(9));
@@ -214,20 +180,16 @@ fn table_without_a_free_rowid_rejects_rows_until_its_counter_is_deleted() {
              INSERT INTO people (name) VALUES ('Ada')",
             false,
         ),
-        (
-            "INSERT OR IGNORE INTO people VALUES (9223372036854775807, 'Ada')",
-            false,
-        ),
+        ("INSERT OR IGNORE INTO people VALUES (9223372036854775807, 'Ada')", false),
         (insert_bob, true),
         ("DELETE FROM sqlite_sequence WHERE name = 'people'", false),
         (insert_bob, false),
     ] {
         match apply(&mut database, text) {
             Ok(_) => assert!(!must_fail, "{text}"),
-            Err(error) => assert!(
-                must_fail && error.contains("sqlite_sequence"),
-                "{text}: {error}"
-            ),
+            Err(error) => {
+                assert!(must_fail && error.contains("sqlite_sequence"), "{text}: {error}")
+            }
         }
     }
     let response = database.read(Index(5), b"SELECT id, name FROM people ORDER BY id");
@@ -242,11 +204,7 @@ fn a_text_with_many_statements_fits_on_the_stack() {
     apply(&mut database, "CREATE TABLE t (x)").unwrap();
     let is_read = move || {
         let text = "INSERT INTO t VALUES(1);".repeat(40_000);
-        let texts = [
-            "SELECT x FROM t;",
-            "SELECT x FROM t; SELECT x FROM t",
-            &text,
-        ];
+        let texts = ["SELECT x FROM t;", "SELECT x FROM t; SELECT x FROM t", &text];
         texts.map(|text| database.is_read(text.as_bytes()))
     };
     let thread = std::thread::Builder::new().stack_size(2 << 20);
@@ -294,11 +252,7 @@ fn a_trigger_can_be_dropped_right_after_its_creation() {
     accept(database, "CREATE TABLE t (x)", "");
     accept(database, "SELECT count(*) FROM t", "0");
     let count_triggers_sql = "SELECT count(*) FROM sqlite_schema WHERE type = 'trigger'";
-    accept(
-        database,
-        "CREATE TRIGGER a AFTER INSERT ON t BEGIN SELECT 1; END",
-        "",
-    );
+    accept(database, "CREATE TRIGGER a AFTER INSERT ON t BEGIN SELECT 1; END", "");
     accept(database, "DROP TRIGGER IF EXISTS a", "");
     accept(database, count_triggers_sql, "0");
 }
@@ -311,38 +265,18 @@ fn a_dump_loads_completely_or_not_at_all() {
     let dump = include_str!("../../tests/dump.sql");
     reject(database, &dump.replace("COMMIT;", ""), "BEGIN and COMMIT");
     reject(database, &dump.replace("COMMIT;", "ROLLBACK;"), "ROLLBACK");
-    reject(
-        database,
-        &dump.replace("USING rtree", "USING dbstat"),
-        "module dbstat",
-    );
+    reject(database, &dump.replace("USING rtree", "USING dbstat"), "module dbstat");
     // Newer shells add this statement.
     let create_sequence_sql = "CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq); ANALYZE";
     accept(database, &dump.replace("ANALYZE", create_sequence_sql), "");
     accept(database, "SELECT * FROM names", "Ada; it's\nme");
-    accept(
-        database,
-        "INSERT INTO people (name, added) VALUES ('Bob', 0) RETURNING id",
-        "8",
-    );
-    accept(
-        database,
-        "SELECT count(*) FROM notes WHERE notes MATCH 'bob'",
-        "2",
-    );
-    accept(
-        database,
-        "SELECT * FROM [old notes] WHERE text MATCH 'red'",
-        "red green",
-    );
+    accept(database, "INSERT INTO people (name, added) VALUES ('Bob', 0) RETURNING id", "8");
+    accept(database, "SELECT count(*) FROM notes WHERE notes MATCH 'bob'", "2");
+    accept(database, "SELECT * FROM [old notes] WHERE text MATCH 'red'", "red green");
     accept(database, "SELECT id FROM places WHERE x0 < 5", "1");
     accept(database, "PRAGMA integrity_check", "ok");
     // The dump's settings ended with it.
-    reject(
-        database,
-        "INSERT INTO pets VALUES ('Rex', 99)",
-        "FOREIGN KEY",
-    );
+    reject(database, "INSERT INTO pets VALUES ('Rex', 99)", "FOREIGN KEY");
     reject(database, "DELETE FROM notes_data", "may not be modified");
 }
 
@@ -358,11 +292,7 @@ fn empty_rows_are_returned() {
         ("SELECT ''; SELECT 'a' || char(10)", "\na\n\n"),
     ] {
         let response = database.read(Index::ZERO, query.as_bytes());
-        assert_eq!(
-            response::decode(&response),
-            Ok(expected_rows.into()),
-            "{query}"
-        );
+        assert_eq!(response::decode(&response), Ok(expected_rows.into()), "{query}");
     }
 }
 
@@ -370,82 +300,38 @@ fn empty_rows_are_returned() {
 fn a_rejection_names_its_reason_and_its_statement() {
     let directory = Directory::new();
     let database = &mut directory.open();
-    accept(
-        database,
-        "CREATE TABLE t (x); CREATE VIRTUAL TABLE f USING fts5 (x)",
-        "",
-    );
+    accept(database, "CREATE TABLE t (x); CREATE VIRTUAL TABLE f USING fts5 (x)", "");
     for (text, reason) in [
-        (
-            "CREATE TRIGGER temp.a AFTER INSERT ON t BEGIN SELECT 1; END",
-            "temporary",
-        ),
-        (
-            "CREATE TEMP TRIGGER a AFTER INSERT ON t BEGIN SELECT 1; END",
-            "temporary",
-        ),
-        (
-            "CREATE VIRTUAL TABLE temp.v USING fts5vocab (main, f, row)",
-            "temporary",
-        ),
+        ("CREATE TRIGGER temp.a AFTER INSERT ON t BEGIN SELECT 1; END", "temporary"),
+        ("CREATE TEMP TRIGGER a AFTER INSERT ON t BEGIN SELECT 1; END", "temporary"),
+        ("CREATE VIRTUAL TABLE temp.v USING fts5vocab (main, f, row)", "temporary"),
         ("CREATE TABLE \"TEMP\".u (x)", "temporary"),
         ("CREATE VIEW temp.v AS SELECT 1", "temporary"),
         ("ATTACH ':memory:' AS other", "main database"),
         ("VACUUM", "VACUUM cannot"),
-        (
-            "PRAGMA case_sensitive_like = ON",
-            "PRAGMA case_sensitive_like is not",
-        ),
+        ("PRAGMA case_sensitive_like = ON", "PRAGMA case_sensitive_like is not"),
         ("PRAGMA foreign_keys = OFF", "ends with the text"),
         ("COMMIT", "paired"),
         ("SELEKT 1", "syntax error"),
         ("SELECT * FROM replica_applied", "reserved"),
         ("SELECT last_insert_rowid()", "its own text"),
         ("DELETE FROM t; EXPLAIN SELECT 1", "EXPLAIN differs"),
-        (
-            "INSERT INTO t SELECT rootpage FROM sqlite_schema",
-            "page layout",
-        ),
+        ("INSERT INTO t SELECT rootpage FROM sqlite_schema", "page layout"),
         ("INSERT INTO t SELECT pageno FROM dbstat", "dbstat differs"),
         ("INSERT INTO t VALUES (random())", "random()"),
         ("INSERT INTO t VALUES (total_changes())", "total_changes()"),
-        (
-            "INSERT INTO t VALUES (fts3_tokenizer('simple'))",
-            "fts3_tokenizer()",
-        ),
+        ("INSERT INTO t VALUES (fts3_tokenizer('simple'))", "fts3_tokenizer()"),
         ("INSERT INTO t VALUES (date())", "current or local time"),
-        (
-            "INSERT INTO t VALUES (date('N' || 'ow'))",
-            "current or local time",
-        ),
-        (
-            "INSERT INTO t VALUES (strftime('%s'))",
-            "current or local time",
-        ),
-        (
-            "INSERT INTO t VALUES (unixepoch('subsec'))",
-            "current or local time",
-        ),
-        (
-            "INSERT INTO t VALUES (time(0, 'localtime'))",
-            "current or local time",
-        ),
-        (
-            "CREATE TABLE u AS SELECT x, x, x, x, x, x, x FROM t",
-            "random names",
-        ),
-        (
-            "PRAGMA writable_schema = ON; DELETE FROM sqlite_schema",
-            "may not be modified",
-        ),
+        ("INSERT INTO t VALUES (date('N' || 'ow'))", "current or local time"),
+        ("INSERT INTO t VALUES (strftime('%s'))", "current or local time"),
+        ("INSERT INTO t VALUES (unixepoch('subsec'))", "current or local time"),
+        ("INSERT INTO t VALUES (time(0, 'localtime'))", "current or local time"),
+        ("CREATE TABLE u AS SELECT x, x, x, x, x, x, x FROM t", "random names"),
+        ("PRAGMA writable_schema = ON; DELETE FROM sqlite_schema", "may not be modified"),
     ] {
         reject(database, text, reason);
     }
-    reject(
-        database,
-        "DELETE FROM t; DELETE FROM u; SELECT 1",
-        "(in `DELETE FROM u`)",
-    );
+    reject(database, "DELETE FROM t; DELETE FROM u; SELECT 1", "(in `DELETE FROM u`)");
 }
 
 #[test]
@@ -453,55 +339,19 @@ fn ordinary_sql_works() {
     let directory = Directory::new();
     let database = &mut directory.open();
     for (text, expected_rows) in [
-        (
-            "BEGIN; CREATE TABLE t (id INTEGER PRIMARY KEY, x); PRAGMA user_version = 3; END",
-            "",
-        ),
+        ("BEGIN; CREATE TABLE t (id INTEGER PRIMARY KEY, x); PRAGMA user_version = 3; END", ""),
         ("PRAGMA user_version", "3"),
-        (
-            "INSERT INTO t VALUES (5, 'a'); SELECT last_insert_rowid(), changes()",
-            "5\t1",
-        ),
-        (
-            "INSERT INTO t VALUES (6, last_insert_rowid() + changes()) RETURNING x",
-            "0",
-        ),
-        (
-            "UPDATE t SET x = date('2024-02-28', '+1 day') WHERE id = 5 RETURNING x",
-            "2024-02-29",
-        ),
-        (
-            "REPLACE INTO t VALUES (6, '{\"a\":7}' ->> 'a') RETURNING printf('%03d', x)",
-            "007",
-        ),
-        (
-            "REPLACE INTO t VALUES (6, printf('%.*c', 99999, 'x')) RETURNING length(x)",
-            "99999",
-        ),
-        (
-            "SAVEPOINT s; DELETE FROM t; ROLLBACK TO s; RELEASE s; SELECT count(*) FROM t",
-            "2",
-        ),
-        (
-            "ALTER TABLE t ADD y NOT NULL DEFAULT 1 CHECK (y > 0); ALTER TABLE t RENAME x TO z",
-            "",
-        ),
-        (
-            "ALTER TABLE t DROP y; ALTER TABLE t RENAME TO u; CREATE INDEX i ON u (z)",
-            "",
-        ),
-        (
-            "ANALYZE; REINDEX; SELECT name FROM pragma_table_info('u')",
-            "id\nz",
-        ),
-        (
-            "CREATE TABLE v AS SELECT value FROM json_each('[1,2]'); DROP TABLE u",
-            "",
-        ),
-        (
-            "SELECT count(*), typeof(random()), length(date()) FROM v",
-            "2\tinteger\t10",
-        ),
+        ("INSERT INTO t VALUES (5, 'a'); SELECT last_insert_rowid(), changes()", "5\t1"),
+        ("INSERT INTO t VALUES (6, last_insert_rowid() + changes()) RETURNING x", "0"),
+        ("UPDATE t SET x = date('2024-02-28', '+1 day') WHERE id = 5 RETURNING x", "2024-02-29"),
+        ("REPLACE INTO t VALUES (6, '{\"a\":7}' ->> 'a') RETURNING printf('%03d', x)", "007"),
+        ("REPLACE INTO t VALUES (6, printf('%.*c', 99999, 'x')) RETURNING length(x)", "99999"),
+        ("SAVEPOINT s; DELETE FROM t; ROLLBACK TO s; RELEASE s; SELECT count(*) FROM t", "2"),
+        ("ALTER TABLE t ADD y NOT NULL DEFAULT 1 CHECK (y > 0); ALTER TABLE t RENAME x TO z", ""),
+        ("ALTER TABLE t DROP y; ALTER TABLE t RENAME TO u; CREATE INDEX i ON u (z)", ""),
+        ("ANALYZE; REINDEX; SELECT name FROM pragma_table_info('u')", "id\nz"),
+        ("CREATE TABLE v AS SELECT value FROM json_each('[1,2]'); DROP TABLE u", ""),
+        ("SELECT count(*), typeof(random()), length(date()) FROM v", "2\tinteger\t10"),
         // A reference to the replica's own table must not break its bookkeeping.
         ("CREATE TABLE w (x REFERENCES replica_applied (answer))", ""),
         ("PRAGMA foreign_keys = OFF; INSERT INTO w VALUES (x'')", ""),
@@ -548,28 +398,12 @@ fn a_runaway_statement_is_stopped() {
             "WITH n (x) AS (SELECT 1 UNION ALL SELECT {next_value} FROM n) SELECT count(x) FROM n"
         )
     };
-    reject(
-        database,
-        &format!("SELECT 1; {}", endless_select("x")),
-        "took longer",
-    );
-    reject(
-        database,
-        &format!("INSERT INTO t {}", endless_select("x")),
-        "100000 steps",
-    );
+    reject(database, &format!("SELECT 1; {}", endless_select("x")), "took longer");
+    reject(database, &format!("INSERT INTO t {}", endless_select("x")), "100000 steps");
     // Larger values get fewer steps.
     let growing_select = endless_select("x || hex(zeroblob(500))");
-    reject(
-        database,
-        &format!("INSERT INTO t {growing_select}"),
-        "500 steps",
-    );
-    accept(
-        database,
-        "INSERT INTO t VALUES (1); SELECT count(*) FROM t",
-        "1",
-    );
+    reject(database, &format!("INSERT INTO t {growing_select}"), "500 steps");
+    accept(database, "INSERT INTO t VALUES (1); SELECT count(*) FROM t", "1");
 }
 
 #[test]
@@ -588,10 +422,7 @@ fn a_failed_command_does_not_affect_its_batch() {
         ("INSERT OR FAIL INTO t VALUES (9), (1)", false),
         ("INSERT INTO child VALUES (1)", false),
         ("INSERT INTO parent VALUES (1)", true),
-        (
-            "INSERT INTO child VALUES (2); INSERT INTO parent VALUES (2)",
-            true,
-        ),
+        ("INSERT INTO child VALUES (2); INSERT INTO parent VALUES (2)", true),
         ("DELETE FROM parent", false),
         ("INSERT INTO t VALUES (3)", true),
         ("INSERT INTO t VALUES (4)", true),
@@ -617,10 +448,7 @@ fn the_owner_is_hidden_and_survives_a_restore() {
     assert_eq!(owner(&database_a), None);
     database_a.set_owner("a");
     database_b.set_owner("b");
-    assert_eq!(
-        (database_a.applied(), database_a.applied_result(Index::ZERO)),
-        (Index::ZERO, None)
-    );
+    assert_eq!((database_a.applied(), database_a.applied_result(Index::ZERO)), (Index::ZERO, None));
     accept(&mut database_a, "CREATE TABLE t (x)", "");
     // SQLite does not ask the authorizer about the columns in USING.
     let join =
@@ -630,10 +458,7 @@ fn the_owner_is_hidden_and_survives_a_restore() {
     database_b.restore(database_a.snapshot()).unwrap();
     drop((database_a, database_b));
     let [database_a, database_b] = directories.each_ref().map(Directory::open);
-    assert_eq!(
-        (owner(&database_a), owner(&database_b)),
-        (Some("a".into()), Some("b".into()))
-    );
+    assert_eq!((owner(&database_a), owner(&database_b)), (Some("a".into()), Some("b".into())));
     assert_eq!(database_b.applied(), Index(2));
 }
 

@@ -52,14 +52,7 @@ impl<A: LogProtocol> Group<A> {
             Client::connect(initial_members.clone(), &identity, Limits::default(), None).unwrap()
         };
         let (client, operator) = (connect(Role::Client), connect(Role::Operator));
-        Self {
-            directory,
-            options,
-            nodes,
-            initial_members,
-            client,
-            operator,
-        }
+        Self { directory, options, nodes, initial_members, client, operator }
     }
 
     pub(crate) fn format(&self, id: u16) -> DiskId {
@@ -100,8 +93,7 @@ impl<A: LogProtocol> Group<A> {
         for id in ids {
             let disk = self.format(id);
             let address = self.join(id, Joins::New, None).await;
-            self.add_learner(net_quic::member(NodeId(id), disk, address))
-                .await;
+            self.add_learner(net_quic::member(NodeId(id), disk, address)).await;
             self.promote(id).await;
         }
     }
@@ -155,13 +147,7 @@ impl<A: LogProtocol> Group<A> {
     /// A client whose program knows only the initial members.
     pub(crate) fn client_of_initial_members(&self) -> Client {
         let identity = self.directory.authority().issue(Role::Client).unwrap();
-        Client::connect(
-            self.initial_members.clone(),
-            &identity,
-            Limits::default(),
-            None,
-        )
-        .unwrap()
+        Client::connect(self.initial_members.clone(), &identity, Limits::default(), None).unwrap()
     }
 }
 

@@ -53,10 +53,7 @@ impl Load {
                         Operation::Put { key, value }
                     };
                     let invocation =
-                        history
-                            .lock()
-                            .unwrap()
-                            .invoke(client_index, now(), operation.clone());
+                        history.lock().unwrap().invoke(client_index, now(), operation.clone());
                     // The session's timeout is longer than every change of members, so an error
                     // here is a real one.
                     let result = session.call(kv::encode(&operation)).await.unwrap();

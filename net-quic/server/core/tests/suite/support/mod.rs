@@ -46,10 +46,7 @@ pub(crate) fn free_addresses(nodes: RangeInclusive<u16>) -> BTreeMap<NodeId, Soc
 pub(crate) fn exchange_addresses<'a, A: Runnable>(
     nodes: impl Iterator<Item = &'a RunningNode<A>> + Clone,
 ) -> BTreeMap<NodeId, SocketAddr> {
-    let addresses: BTreeMap<_, _> = nodes
-        .clone()
-        .map(|node| (node.id(), node.address()))
-        .collect();
+    let addresses: BTreeMap<_, _> = nodes.clone().map(|node| (node.id(), node.address())).collect();
     nodes.for_each(|node| node.set_addresses(addresses.clone()));
     addresses
 }
@@ -90,15 +87,8 @@ async fn call_bank(
 
 /// Moves one unit from node 1 to each of nodes 2 and 3.
 pub(crate) fn payment(age: u64) -> Operation {
-    let make_update = |(node, delta)| Update {
-        node: NodeId(node),
-        account: 7,
-        delta,
-    };
-    let (updates, note) = (
-        [(1, -2), (2, 1), (3, 1)].map(make_update).into(),
-        Bytes::new(),
-    );
+    let make_update = |(node, delta)| Update { node: NodeId(node), account: 7, delta };
+    let (updates, note) = ([(1, -2), (2, 1), (3, 1)].map(make_update).into(), Bytes::new());
     Operation::Transfer { age, updates, note }
 }
 
@@ -123,19 +113,14 @@ pub(crate) async fn transfer(
             }
         }
     });
-    assert!(
-        transfers.await.is_ok(),
-        "{committed_count} of {transfer_count} are committed"
-    );
+    assert!(transfers.await.is_ok(), "{committed_count} of {transfer_count} are committed");
 }
 
 /// The accounts that a node has changed, once none of its transactions is in doubt: after a restart it asks
 /// the coordinator for their outcomes first.
 pub(crate) async fn holdings(client: &Client, client_id: ClientId, node: u16) -> Vec<Update> {
     let audit = async || match call_bank(client, client_id, node, 1, &Operation::Audit {}).await {
-        Outcome::Holdings {
-            changed, prepared, ..
-        } if prepared.is_empty() => Ok(changed),
+        Outcome::Holdings { changed, prepared, .. } if prepared.is_empty() => Ok(changed),
         unsettled_outcome => Err(unsettled_outcome),
     };
     retry(TIMEOUT, audit).await
