@@ -209,6 +209,14 @@ impl Algorithm for MultiPaxos {
         options
     }
 
+    fn draw_for_progress(
+        members: &Members,
+        rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
+    ) -> Option<Options> {
+        let Options { phase1, phase2, parallel_write, .. } = Self::draw(members, rng);
+        Some(Options { phase1, phase2, parallel_write, ..Options::default() })
+    }
+
     fn needed(options: &Options, members: &Members) -> usize {
         if options.unrest.voters || options.learners > 0 {
             // Any node may be needed.

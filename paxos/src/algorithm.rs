@@ -72,6 +72,14 @@ impl Algorithm for Paxos {
         options
     }
 
+    fn draw_for_progress(
+        members: &Members,
+        rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
+    ) -> Option<Options> {
+        let Options { phase1, phase2, thrifty, backoff, .. } = Self::draw(members, rng);
+        Some(Options { phase1, phase2, thrifty, backoff, ..Options::default() })
+    }
+
     fn needed(options: &Options, members: &Members) -> usize {
         let majority = consensus_core::majority(members.count());
         let quorum_size = |configured_size: Option<usize>| configured_size.unwrap_or(majority);

@@ -232,6 +232,15 @@ impl Algorithm for Raft {
         options
     }
 
+    fn draw_for_progress(
+        members: &Members,
+        rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
+    ) -> Option<Options> {
+        let Options { lease_percent, parallel_write, reads_anywhere, .. } =
+            Self::draw(members, rng);
+        Some(Options { lease_percent, parallel_write, reads_anywhere, ..Options::default() })
+    }
+
     fn needed(options: &Options, members: &Members) -> usize {
         if options.unrest.voters {
             // Any node may be needed.

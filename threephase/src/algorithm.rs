@@ -72,6 +72,15 @@ impl Algorithm for ThreePhase {
         options
     }
 
+    fn draw_for_progress(
+        members: &Members,
+        rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
+    ) -> Option<Options> {
+        let Options { eager, .. } = Self::draw(members, rng);
+        // Classic mode assumes bounded delays, which neither a full link nor a partition has.
+        Some(Options { eager, mode: Mode::Quorum, ..Options::default() })
+    }
+
     /// All participants vote, so every member is needed.
     fn needed(_: &Options, members: &Members) -> usize {
         members.count()

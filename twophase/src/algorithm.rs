@@ -77,6 +77,14 @@ impl Algorithm for TwoPhase {
         options
     }
 
+    fn draw_for_progress(
+        members: &Members,
+        rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
+    ) -> Option<Options> {
+        let Options { coordinator, presumption, one_phase, .. } = Self::draw(members, rng);
+        Some(Options { coordinator, presumption, one_phase, ..Options::default() })
+    }
+
     /// Every node is needed. Participants stay in doubt if their coordinator never recovers, and a
     /// coordinator waits forever for the acknowledgement of a participant that never recovers.
     fn needed(_: &Options, members: &Members) -> usize {

@@ -112,6 +112,17 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         cluster_options.clone()
     }
 
+    /// Random options that are fit for production, unlike those of [`draw`](Self::draw). An algorithm
+    /// that returns some, and declares its [`timeouts`](Self::timeouts), opts in to the simulator's
+    /// checks of progress under pressure. Default: `None`.
+    fn draw_for_progress(
+        members: &Members,
+        rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
+    ) -> Option<Self::Options> {
+        let _ = (members, rng);
+        None
+    }
+
     /// The number of members that must be up and connected for all requests to complete. Harnesses
     /// inject no permanent faults into that many. Default: a majority.
     ///

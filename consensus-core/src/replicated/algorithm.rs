@@ -98,6 +98,17 @@ impl<H: Hosting> Algorithm for Replicated<H> {
         }
     }
 
+    fn draw_for_progress(
+        members: &Members,
+        rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
+    ) -> Option<Options<H>> {
+        Some(Options {
+            group: H::Group::draw_for_progress(members, rng)?,
+            outer: H::Outer::draw_for_progress(members, rng)?,
+            ..Options::default()
+        })
+    }
+
     fn needed(options: &Options<H>, members: &Members) -> usize {
         let outer_required_count = H::Outer::needed(&H::outer(&options.outer), members);
         H::Group::needed(&options.group, members).max(outer_required_count)

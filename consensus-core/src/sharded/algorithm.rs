@@ -178,6 +178,17 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
         }
     }
 
+    fn draw_for_progress(
+        members: &Members,
+        rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
+    ) -> Option<Options<G, C>> {
+        Some(Options {
+            group: G::draw_for_progress(members, rng)?,
+            commit: C::draw_for_progress(members, rng)?,
+            ..Options::default()
+        })
+    }
+
     /// Every shard needs a majority of its replicas, and the shards are on different machines.
     fn needed(options: &Options<G, C>, members: &Members) -> usize {
         // A starting node asks before `config` has rejected more replicas than members.

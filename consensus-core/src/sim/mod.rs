@@ -2,7 +2,7 @@
 //! virtual time. One seed decides everything, the rates of faults included. Feature `sim`.
 //!
 //! [`simulate`] runs one seed and checks the result, and [`simulate_seeds`] runs many as a test. Their
-//! [`RunOptions`] add groups, an operator or an observer; [`run`], [`run_with`] and [`hold`] are
+//! [`RunOptions`] add groups, an operator, pressure or an observer; [`run`], [`run_with`] and [`hold`] are
 //! shorthands for runs without those. [`MachineTest`] tests an application's own state machine.
 //! [`World`] is the simulated cluster.
 
@@ -25,6 +25,7 @@ mod operator;
 mod options;
 mod phases;
 mod process;
+mod progress;
 mod run;
 pub mod scenario;
 mod seed_sweep;
@@ -52,6 +53,8 @@ pub use minimise::{Minimal, minimise, replay};
 pub use network::NetworkConfig;
 pub use operator::Operated;
 pub use options::{OperatorTasks, RunOptions, RunReport, simulate};
+#[doc(hidden)]
+pub use progress::simulate_nodes;
 pub use run::{Outcome, Settings, run, run_with};
 pub use seed_sweep::{first_violation, hold, repeats, simulate_seeds};
 pub use trace::{TraceEvent, What, name, node};

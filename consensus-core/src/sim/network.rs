@@ -1,7 +1,11 @@
 //! The simulated network: delay, loss, duplication, reordering and partitions.
 
+mod bandwidth;
+
+pub(crate) use bandwidth::{Bandwidth, Traffic};
+
 use super::chance::Chance;
-use crate::fault::Rate;
+use crate::{fault::Rate, wire::Class};
 use alloc::{vec, vec::Vec};
 
 /// One direction of a link between two nodes.
@@ -93,6 +97,8 @@ pub(crate) struct Network {
     /// Links between these nodes are immune to faults. They form the core of the liveness phase.
     pub(crate) is_protected: Vec<bool>,
     pub(crate) fault_counts: FaultCounts,
+    /// `None` if it is unlimited.
+    pub(crate) bandwidth: Option<Bandwidth>,
     rng: Chance,
 }
 
@@ -104,6 +110,7 @@ impl Network {
             config,
             is_protected: vec![false; node_count],
             fault_counts: FaultCounts::default(),
+            bandwidth: None,
             rng,
         }
     }
@@ -152,6 +159,22 @@ impl Network {
                 *link = Link { extra_delay_nanos, ..Link::default() };
             }
         }
+    }
+
+    /// The arrival time of a message that would arrive at `time` with unlimited bandwidth, or `None`
+    /// if it is lost.
+    pub(crate) fn transmit(
+        &mut self,
+        time: u64,
+        from: usize,
+        to: usize,
+        class: Class,
+        bytes: usize,
+    ) -> Option<u64> {
+        let Some(bandwidth) = &mut self.bandwidth else {
+            return Some(time);
+        };
+        bandwidth.transmit(time, from * self.node_count + to, class, bytes)
     }
 
     #[inline]

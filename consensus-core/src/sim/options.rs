@@ -1,9 +1,10 @@
 //! The entry point of every seeded run, and its options.
 
 use super::{
-    DriverBug, Operated, Outcome, Settings, Watch, Workload, World,
+    DriverBug, KINDS, Operated, Outcome, Settings, Watch, Workload, World,
     groups::run_hosts,
     operated::{OperatorConfig, shorten_safety_phase},
+    progress::run_worlds,
     run::{configuration_failure, run_subject},
     subject::TypedSubject,
 };
@@ -39,6 +40,7 @@ pub struct RunOptions<'a, A: Algorithm> {
     settings: Settings,
     adjust_options: Adjustment<'a, A::Options>,
     group_count: Option<u16>,
+    has_pressure: bool,
     pub(super) watch: Option<WatchFactory<'a, A>>,
     pub(super) workload: Option<Box<dyn Workload>>,
     pub(super) enable_quiescence: Option<fn(&mut A)>,
@@ -70,6 +72,7 @@ impl<'a, A: Algorithm> RunOptions<'a, A> {
             settings: settings.clone(),
             adjust_options: Box::new(|_| {}),
             group_count: None,
+            has_pressure: false,
             watch: None,
             workload: None,
             enable_quiescence: None,
@@ -137,6 +140,17 @@ impl<'a, A: Algorithm> RunOptions<'a, A> {
         self
     }
 
+    /// Checks the four rules of progress, on links with limited bandwidth and with the options of
+    /// [`Algorithm::draw_for_progress`]: every call ends, a healthy quorum serves soon, a payload
+    /// crosses a link about once, and an idle cluster comes to rest.
+    ///
+    /// The run draws its own workload, faults and quiescence, and has no operator. Of the
+    /// [`Settings`], it uses `nodes` and `trace`.
+    pub fn with_pressure(mut self) -> Self {
+        self.has_pressure = true;
+        self
+    }
+
     /// Plants a bug of the driver. Needs an [operator](Self::with_operator).
     pub fn with_driver_bug(mut self, bug: DriverBug) -> Self {
         self.driver_bug = Some(bug);
@@ -149,6 +163,16 @@ impl<'a, A: Algorithm> RunOptions<'a, A> {
             && (self.workload.is_some() || self.enable_quiescence.is_some())
         {
             return Some("a run with groups draws its own workload and quiescence");
+        }
+        if self.has_pressure
+            && (self.workload.is_some()
+                || self.enable_quiescence.is_some()
+                || self.operator.is_some()
+                || self.settings.faults != KINDS)
+        {
+            return Some(
+                "a run under pressure draws its own workload, faults and quiescence, and has no operator",
+            );
         }
         (self.driver_bug.is_some() && self.operator.is_none())
             .then_some("a bug of the driver needs a run with an operator")
@@ -188,6 +212,14 @@ pub fn simulate<A: Algorithm>(seed: u64, options: RunOptions<'_, A>) -> RunRepor
     let (outcome, operator_counts) = match (conflict, options.group_count) {
         (Some(conflict), _) => {
             configuration_failure(Outcome { seed, ..Outcome::default() }, &conflict)
+        }
+        (None, group_count) if options.has_pressure => {
+            match run_worlds(seed, &settings, group_count, subject) {
+                Ok(outcome) => (outcome, Operated::default()),
+                Err(reason) => {
+                    configuration_failure(Outcome { seed, ..Outcome::default() }, &reason)
+                }
+            }
         }
         (None, Some(group_count)) => {
             run_hosts(seed, &settings, group_count, subject, operator_config)

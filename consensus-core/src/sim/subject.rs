@@ -6,6 +6,7 @@ use super::{
     guarantees::GuaranteeChecker,
     options::WatchFactory,
     process::ServiceFactory,
+    progress::Profile,
     run::draw_options,
     world::{AnyWorld, HookedWorld, World, WorldConfig},
 };
@@ -49,6 +50,9 @@ pub(super) trait Subject<'a> {
 
     /// Draws the options that the methods below use.
     fn draw(&mut self, seed: u64, initial_members: &Members) -> DrawnOptions;
+
+    /// As [`draw`](Self::draw), for a run under pressure.
+    fn draw_for_progress(&mut self, seed: u64, members: &Members) -> Result<Profile, String>;
 
     /// [`Algorithm::needed`].
     fn nodes_needed(&self, members: &Members) -> usize;
@@ -113,6 +117,12 @@ impl<'a, A: Algorithm + 'a> Subject<'a> for TypedSubject<'a, A> {
             harmful_after: A::harmful_after(&self.options),
             timeouts: A::timeouts(&self.options),
         }
+    }
+
+    fn draw_for_progress(&mut self, seed: u64, members: &Members) -> Result<Profile, String> {
+        let (options, profile) = Profile::draw::<A>(seed, members, self.adjust_options)?;
+        self.options = options;
+        Ok(profile)
     }
 
     fn nodes_needed(&self, members: &Members) -> usize {

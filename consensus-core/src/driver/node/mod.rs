@@ -260,6 +260,11 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         self.protocol.leader()
     }
 
+    #[cfg(feature = "sim")]
+    pub(crate) const fn protocol(&self) -> &P {
+        &self.protocol
+    }
+
     /// The protocol's status, for operators.
     #[must_use]
     pub fn status(&self) -> P::Status {

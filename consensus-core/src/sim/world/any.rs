@@ -6,7 +6,7 @@ use crate::{
     admission::Roster,
     contract::replicated_log::History,
     service::{Call, CallId, Manage, SnapshotReport},
-    sim::disk::Keep,
+    sim::{disk::Keep, progress::ReplicaStatus},
 };
 use alloc::{string::String, vec::Vec};
 use core::ops::{Deref, DerefMut};
@@ -61,6 +61,9 @@ pub(crate) trait AnyWorld: DerefMut<Target = Environment> {
 
     /// The leader according to the node at `node_index`.
     fn leader_at(&self, node_index: usize) -> Option<NodeId>;
+
+    /// `None` while the node is down.
+    fn status_at(&self, node_index: usize) -> Option<ReplicaStatus>;
 
     /// The current rosters of a node, with current committed indexes. Empty while it is down.
     fn rosters(&self, node_index: usize) -> Vec<Roster>;
@@ -199,6 +202,10 @@ impl<A: Algorithm> AnyWorld for HookedWorld<A> {
 
     fn leader_at(&self, node_index: usize) -> Option<NodeId> {
         self.typed.processes[node_index].as_ref()?.protocol.leader()
+    }
+
+    fn status_at(&self, node_index: usize) -> Option<ReplicaStatus> {
+        Some(ReplicaStatus::of(&self.typed.processes[node_index].as_ref()?.protocol))
     }
 
     fn rosters(&self, node_index: usize) -> Vec<Roster> {

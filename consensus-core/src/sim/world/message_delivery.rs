@@ -1,7 +1,9 @@
 //! Messages in flight between nodes.
 
 use super::{Driver, Environment, Packet, Processes as _, World, environment::ScheduledEvent};
-use crate::{Algorithm, Early, Input, Invariants, NodeId, Violation, Wire, sim::trace::What};
+use crate::{
+    Algorithm, Early, Input, Invariants, NodeId, Violation, Wire, sim::trace::What, wire::Class,
+};
 use alloc::{format, vec::Vec};
 use core::{
     fmt::Debug,
@@ -48,7 +50,12 @@ impl<A: Algorithm> World<A> {
             self.insert_packet(packet);
             return Ok(());
         }
-        let (duplicate_at, arrives_at) = self.env.route(node_index, target_index, id, kind);
+        self.encode_buffer.clear();
+        if self.env.network.bandwidth.is_some() {
+            packet.message.encode(&mut self.encode_buffer);
+        }
+        let load = (packet.message.class(), self.encode_buffer.len());
+        let (duplicate_at, arrives_at) = self.env.route(node_index, target_index, id, kind, load);
         if let Some(time) = duplicate_at {
             let slot = self.insert_packet(packet.clone());
             self.env.schedule(time, ScheduledEvent::Arrive(slot));
@@ -182,11 +189,15 @@ impl Environment {
         target_index: usize,
         id: u64,
         kind: &'static str,
+        (class, bytes): (Class, usize),
     ) -> (Option<u64>, Option<u64>) {
         let (mut duplicate_at, mut arrives_at) = (None, None);
         if self.are_connected(node_index, target_index) {
             let delivery = self.network.route(self.now, node_index, target_index, kind);
-            (duplicate_at, arrives_at) = (delivery.duplicate_at, delivery.arrives_at);
+            duplicate_at = delivery.duplicate_at;
+            arrives_at = delivery.arrives_at.and_then(|time| {
+                self.network.transmit(time, node_index, target_index, class, bytes)
+            });
         }
         if arrives_at.is_none() {
             let (from, to) = (self.nodes[node_index].id, self.nodes[target_index].id);

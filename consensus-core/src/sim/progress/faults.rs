@@ -1,0 +1,151 @@
+//! The faults of a run under pressure. They are few and sharp, and strike while calls are open.
+
+use super::{Operation, Replica, node_id, runner::Runner};
+use crate::{Contract, Violation, fault::FaultKind};
+use alloc::vec::Vec;
+use core::{mem, time::Duration};
+
+impl Runner<'_> {
+    /// Mixes calls with faults, and leaves the last faults in place.
+    pub(super) fn disturb(&mut self) -> Result<(), Violation> {
+        for _ in 0..self.rng.within(0..=24) {
+            let replica = self.draw_target();
+            let node = replica.node_index;
+            let peer = self.random_replica().node_index;
+            match self.rng.below(14) {
+                0..=5 => self.begin_some_calls(replica)?,
+                6 => self.cut(FaultKind::Cut, [(node, peer)]),
+                7 => self.cut(FaultKind::Cut, [(node, peer), (peer, node)]),
+                8 => self.cut_off(node),
+                9 | 10 => self.heal(&self.all_nodes())?,
+                11 => self.crash(node),
+                12 => {
+                    self.crash(node);
+                    self.heal(&[node])?;
+                }
+                _ if self.profile.contract == Contract::ReplicatedLog => {
+                    self.call_once(replica, Operation::TransferLeadership(node_id(peer)))?;
+                }
+                _ => {}
+            }
+            self.pause()?;
+        }
+        Ok(())
+    }
+
+    /// Heals one quorum, which it returns, and breaks the other nodes or their links for good.
+    pub(super) fn leave_one_quorum_healthy(&mut self) -> Result<Vec<usize>, Violation> {
+        let mut quorum = self.all_nodes();
+        let mut faulty_nodes = Vec::new();
+        for _ in self.profile.write_quorum..quorum.len() {
+            let replica = self.draw_target();
+            if !self.is_fixed_coordinator(replica.node_index)? {
+                self.begin_some_calls(replica)?;
+                faulty_nodes.push(replica.node_index);
+            }
+        }
+        quorum.retain(|node| !faulty_nodes.contains(node));
+        self.heal(&quorum)?;
+        self.pause()?;
+        for node in faulty_nodes {
+            let peer = self.random_replica().node_index;
+            match self.rng.below(3) {
+                0 => self.crash(node),
+                1 => self.cut_off(node),
+                _ => self.cut(FaultKind::Cut, [(node, peer), (peer, node)]),
+            }
+        }
+        // One lost message must cost about one timeout, whatever its size.
+        if self.rng.one_in(1, 2) {
+            let value_bytes = self.shape.value_bytes;
+            self.bandwidth().lose_next_message_of(value_bytes);
+        }
+        Ok(quorum)
+    }
+
+    /// Starts the node if it has to be asked.
+    fn is_fixed_coordinator(&mut self, node_index: usize) -> Result<bool, Violation> {
+        if self.profile.elects_leader {
+            return Ok(false);
+        }
+        self.heal(&[node_index])?;
+        let status = self.cluster.status(Replica { group: 0, node_index });
+        Ok(status.and_then(|status| status.leader) == Some(node_id(node_index)))
+    }
+
+    /// A replica, which is usually a leader.
+    fn draw_target(&mut self) -> Replica {
+        let replica = self.random_replica();
+        if self.rng.one_in(1, 2) { self.leader_of(replica) } else { replica }
+    }
+
+    /// Lets time pass, from a fraction of a round trip to several elections.
+    fn pause(&mut self) -> Result<(), Violation> {
+        let millis_max = [1, 3, 3, 10, 10, 60, 400, 400, 2_000][self.rng.below(9) as usize];
+        let duration = self.rng.span(Duration::ZERO..=Duration::from_millis(millis_max));
+        self.run_for(duration)
+    }
+
+    pub(super) fn begin_some_calls(&mut self, replica: Replica) -> Result<(), Violation> {
+        for _ in 0..self.rng.within(1..=3) {
+            let operation = match self.rng.below(6) {
+                0 => self.new_write(self.shape.value_bytes, &self.all_nodes()),
+                1 if self.profile.contract != Contract::AtomicCommit => {
+                    Operation::Read { key: self.unique_number() }
+                }
+                _ => self.new_write(1, &self.all_nodes()),
+            };
+            self.call_once(replica, operation)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn crash(&mut self, node_index: usize) {
+        if self.is_up(node_index) {
+            *self.outcome.faults.entry(FaultKind::Kill).or_default() += 1;
+            self.cluster.crash(node_index);
+            self.open_calls.retain(|_, call| call.replica.node_index != node_index);
+        }
+    }
+
+    /// Closes all links of a node, in one direction or both.
+    fn cut_off(&mut self, node: usize) {
+        let outgoing = self.all_nodes().into_iter().map(|peer| (node, peer));
+        let incoming = self.all_nodes().into_iter().map(|peer| (peer, node));
+        match self.rng.below(4) {
+            0 => self.cut(FaultKind::Mute, outgoing),
+            1 => self.cut(FaultKind::Deaf, incoming),
+            _ => self.cut(FaultKind::Isolate, outgoing.chain(incoming)),
+        }
+    }
+
+    fn cut(&mut self, kind: FaultKind, links: impl IntoIterator<Item = (usize, usize)>) {
+        let previous_count = self.cuts.len();
+        for (from, to) in links.into_iter().filter(|(from, to)| from != to) {
+            self.cluster.note(format_args!("cut from {} to {}", node_id(from), node_id(to)));
+            self.cluster.network().close(from, to);
+            self.cuts.push((from, to));
+        }
+        if self.cuts.len() > previous_count {
+            *self.outcome.faults.entry(kind).or_default() += 1;
+        }
+    }
+
+    /// Starts `nodes`, and opens the links between them.
+    pub(super) fn heal(&mut self, nodes: &[usize]) -> Result<(), Violation> {
+        for (from, to) in mem::take(&mut self.cuts) {
+            if nodes.contains(&from) && nodes.contains(&to) {
+                self.cluster.note(format_args!("mend from {} to {}", node_id(from), node_id(to)));
+                self.cluster.network().open(from, to);
+            } else {
+                self.cuts.push((from, to));
+            }
+        }
+        for &node in nodes {
+            if !self.is_up(node) {
+                self.cluster.start(node)?;
+            }
+        }
+        Ok(())
+    }
+}
