@@ -18,6 +18,15 @@ const TIMEOUTS_MAX: u32 = 40;
 /// The bytes of headers and small messages that one operation may cost on a link.
 const OVERHEAD_BYTES_MAX: usize = 600;
 
+/// The work of a cluster during one [window](Runner::idle_window).
+#[derive(Clone, Copy, Default)]
+struct Activity {
+    /// On the busiest link.
+    traffic: Traffic,
+    /// To all disks.
+    write_count: u64,
+}
+
 impl Runner<'_> {
     pub(super) fn check_all_rules(&mut self) -> Result<(), Violation> {
         let all_nodes = self.all_nodes();
@@ -175,7 +184,7 @@ impl Runner<'_> {
     }
 
     /// **A payload crosses a loss-free link about once**, however long it waits in the link's queue.
-    fn check_payloads_cross_once(&mut self, heartbeats: Traffic) -> Result<(), Violation> {
+    fn check_payloads_cross_once(&mut self, heartbeats: Activity) -> Result<(), Violation> {
         let value_bytes = self.shape.value_bytes;
         let burst_bytes = (self.shape.bytes_per_second * self.rng.within(1..=30) / 10).min(4 << 20);
         let write_count = (burst_bytes as usize / value_bytes).clamp(1, 128);
@@ -195,7 +204,7 @@ impl Runner<'_> {
         let bytes_max = write_count
             * self.copies_per_link()
             * (value_bytes + value_bytes / 4 + OVERHEAD_BYTES_MAX)
-            + 2 * (1 + window_count as usize) * heartbeats.bytes;
+            + 2 * (1 + window_count as usize) * heartbeats.traffic.bytes;
         if sent_bytes > bytes_max {
             let detail = format!(
                 "{write_count} values of {value_bytes} bytes put {sent_bytes} bytes on one link; \
@@ -207,15 +216,18 @@ impl Runner<'_> {
         result
     }
 
-    /// **An idle cluster comes to rest.** It writes nothing, and sends no more than its `heartbeats`.
-    fn check_cluster_rests(&mut self, heartbeats: Traffic) -> Result<(), Violation> {
+    /// **An idle cluster comes to rest.** It sends and writes nothing.
+    ///
+    /// Exception: a group that does not quiesce keeps its `heartbeats`, which include the write with
+    /// which a leader tests its disk.
+    fn check_cluster_rests(&mut self, heartbeats: Activity) -> Result<(), Violation> {
         let deadline = self.now + self.wait_max();
         loop {
             let is_last_window = self.now >= deadline;
-            let (traffic, write_count) = self.measure_idle_window()?;
+            let Activity { traffic, write_count } = self.measure_idle_window()?;
             // The numbers in heartbeats grow, and leaders of several groups may now share a link.
-            let bytes_max = 2 * heartbeats.bytes;
-            if write_count == 0 && traffic.bytes <= bytes_max {
+            let bytes_max = 2 * heartbeats.traffic.bytes;
+            if write_count <= 2 * heartbeats.write_count && traffic.bytes <= bytes_max {
                 self.count_check(CLUSTER_RESTS);
                 return Ok(());
             }
@@ -232,22 +244,21 @@ impl Runner<'_> {
         }
     }
 
-    /// The traffic on the busiest link of a new cluster, if that cluster keeps its heartbeats.
-    fn measure_heartbeats(&mut self) -> Result<Traffic, Violation> {
+    /// The activity of a new cluster, if that cluster keeps its heartbeats.
+    fn measure_heartbeats(&mut self) -> Result<Activity, Violation> {
         if !self.profile.elects_leader || self.shape.quiesces {
-            return Ok(Traffic::default());
+            return Ok(Activity::default());
         }
         self.run_for(5 * self.profile.timeout)?;
-        Ok(self.measure_idle_window()?.0)
+        self.measure_idle_window()
     }
 
-    /// Returns the traffic on the busiest link, and the number of writes to all disks.
-    fn measure_idle_window(&mut self) -> Result<(Traffic, u64), Violation> {
+    fn measure_idle_window(&mut self) -> Result<Activity, Violation> {
         let previous_write_count = self.cluster.write_count();
         self.bandwidth().take_busiest_traffic();
         self.run_for(self.idle_window())?;
         let write_count = self.cluster.write_count() - previous_write_count;
-        Ok((self.bandwidth().take_busiest_traffic(), write_count))
+        Ok(Activity { traffic: self.bandwidth().take_busiest_traffic(), write_count })
     }
 
     /// Longer than the interval of any retry.

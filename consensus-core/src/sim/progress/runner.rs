@@ -142,8 +142,12 @@ impl<'a> Runner<'a> {
                 continue;
             };
             self.last_failure = Some(ending);
+            // A faulty node may give a wrong hint for as long as its fault lasts.
+            let is_home = call.replica.node_index == home_node;
             call.replica.node_index = match ending {
-                Ending::Rejected(Some(hint)) if self.is_up(node_index(hint)) => node_index(hint),
+                Ending::Rejected(Some(hint)) if is_home && self.is_up(node_index(hint)) => {
+                    node_index(hint)
+                }
                 _ => home_node,
             };
             // The failed attempt may hold the lock of its key for as long as a fault lasts.
