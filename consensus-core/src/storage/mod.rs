@@ -135,8 +135,9 @@ pub enum DiskFailure {
     /// the votes and acknowledgements of that time, so no quorum may count it.
     #[error(
         "the data directory {dir} is an old copy or a clone, so the node does not run on it: \
-         {evidence}. Delete a clone; otherwise put the newest directory back or, if the group is a \
-         replicated log, have it readmit the node (`--rejoin`). See docs/operating/old-copy.md"
+         {evidence}. Keep this directory until the cluster serves the newest data. Run the node \
+         on its newest directory or, if the group is a replicated log, have it readmit the node \
+         (`--rejoin`). If this directory is the newest, see docs/operating/old-copy.md"
     )]
     OldCopy {
         /// The path of the data directory.

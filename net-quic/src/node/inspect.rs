@@ -70,6 +70,17 @@ impl StatusSource {
     /// A sentence with the reason why it cannot.
     #[cfg(feature = "monitor")]
     pub(super) fn check_ready(&self) -> Result<(), String> {
+        self.check_serving().map_err(|reason| {
+            let (connected_nodes, _) = (self.transport_status)();
+            match self.participation.witness.conflict(&connected_nodes) {
+                Some(conflict) => format!("{reason}; {conflict}"),
+                None => reason,
+            }
+        })
+    }
+
+    #[cfg(feature = "monitor")]
+    fn check_serving(&self) -> Result<(), String> {
         let (status, applied_index) = (self.watch.status(), self.watch.counts().applied);
         if self.watch.has_stopped() {
             return Err("the replica has stopped".to_owned());

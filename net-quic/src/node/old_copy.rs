@@ -14,11 +14,11 @@ use crate::{
     Endpoint,
     transport::lineage::{
         Lineage, Relation, Start,
-        witness::{PeerDisk, Witness},
+        witness::{Contacts, PeerDisk, Witness},
     },
 };
 use consensus_core::{
-    DiskId, GroupId, Lsn, codec, platform,
+    Boot, DiskId, GroupId, Lsn, codec, platform,
     runtime::{NodeError, SharedReports},
     storage::{
         Completion, DiskFailure,
@@ -38,6 +38,9 @@ const LINEAGE_FILE: CheckedFile = CheckedFile {
     name: "lineage",
     remedy: "Delete it; this node then forgets how far its peers had written",
 };
+/// Separate from [`LINEAGE_FILE`], which release 0.1.3 must be able to read after a rollback.
+const CONTACTS_FILE: CheckedFile =
+    CheckedFile { name: "lineage-contacts", remedy: "The node replaces it" };
 /// Keeps the node from starting, and holds the evidence as text.
 const MARKER_FILE: &str = "old-copy";
 /// Created by an operator who has repaired the consequences of the lost records.
@@ -55,6 +58,34 @@ enum StoredRecord {
 codec! {
     StoredRecord version 1 {
         1 since 1 Control => Lineages { disk, own, peers },
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum ContactsRecord {
+    Contacts { written_in: Boot, contacts: Contacts },
+}
+
+codec! {
+    ContactsRecord version 1 {
+        1 since 1 Control => Contacts { written_in, contacts },
+    }
+}
+
+/// The contacts of all starts before `boot`. Empty if they are unknown, because the previous start
+/// ran an older release or had a full disk.
+fn read_contacts(files: &dyn FileSystem, dir: &Path, boot: Boot) -> Contacts {
+    match CONTACTS_FILE.read(files, dir) {
+        Ok(Some(ContactsRecord::Contacts { written_in, contacts }))
+            if written_in.0.checked_add(1) == Some(boot.0) =>
+        {
+            contacts
+        }
+        Ok(_) => Vec::new(),
+        Err(error) => {
+            tracing::warn!("{}", crate::explain(&error));
+            Vec::new()
+        }
     }
 }
 
@@ -118,6 +149,7 @@ pub(super) struct LineageStore {
     durable_lsns: Mutex<BTreeMap<GroupId, Lsn>>,
     /// The file's content. Locked during each write, so that none outlasts the log.
     stored: Mutex<Option<StoredRecord>>,
+    stored_contacts: Mutex<Option<ContactsRecord>>,
 }
 
 impl LineageStore {
@@ -134,6 +166,7 @@ impl LineageStore {
             disk: OnceLock::new(),
             durable_lsns: Mutex::default(),
             stored: Mutex::default(),
+            stored_contacts: Mutex::default(),
         }))
     }
 
@@ -175,7 +208,7 @@ impl LineageStore {
         own_lineage.generation += u64::from(is_accepted);
         *lock(&self.durable_lsns) = log.groups().collect();
         self.disk.get_or_init(|| log.disk);
-        self.witness.start(own_lineage, peers);
+        self.witness.start(own_lineage, peers, &read_contacts(files, dir, log.boot));
         match self.store() {
             // The node must start in order to free space. The periodic write tries again.
             Err(error) if is_disk_full(&error) && !is_accepted => {}
@@ -242,11 +275,20 @@ impl LineageStore {
         if let Some(evidence) = self.witness.evidence() {
             return self.write_marker(evidence);
         }
+        let contacts = ContactsRecord::Contacts {
+            written_in: own_lineage.current_start.boot,
+            contacts: self.witness.contacts(),
+        };
         let current_record =
             StoredRecord::Lineages { disk, own: own_lineage, peers: self.witness.peers() };
         if stored_record.as_ref() != Some(&current_record) {
             LINEAGE_FILE.write(&self.directory, &current_record)?;
             *stored_record = Some(current_record);
+        }
+        let mut stored_contacts = lock(&self.stored_contacts);
+        if stored_contacts.as_ref() != Some(&contacts) {
+            CONTACTS_FILE.write(&self.directory, &contacts)?;
+            *stored_contacts = Some(contacts);
         }
         Ok(())
     }
@@ -302,7 +344,7 @@ impl<C> Drop for CountingCompletion<C> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use consensus_core::{Boot, NodeId};
+    use consensus_core::NodeId;
 
     #[test]
     fn a_file_of_version_1_is_read() {
@@ -314,5 +356,13 @@ mod tests {
         let (disk, peers) = (DiskId(7), vec![((NodeId(3), DiskId(8)), peer_lineage)]);
         let stored_record = LINEAGE_FILE.read(&RealFileSystem, &dir).unwrap();
         assert_eq!(stored_record, Some(StoredRecord::Lineages { disk, own: own_lineage, peers }));
+    }
+
+    #[test]
+    fn contacts_of_version_1_are_read_only_by_the_next_start() {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/node/testdata/version-1");
+        let contact = ((NodeId(3), DiskId(8)), Boot(1));
+        assert_eq!(read_contacts(&RealFileSystem, &dir, Boot(3)), [contact]);
+        assert_eq!(read_contacts(&RealFileSystem, &dir, Boot(4)), []);
     }
 }

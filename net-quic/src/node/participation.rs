@@ -40,6 +40,8 @@ pub(super) struct Participation {
     watch: Watch,
     bootstrap: Arc<Bootstrap>,
     settings: Arc<ClusterSettings>,
+    #[cfg(feature = "monitor")]
+    pub(super) witness: Arc<crate::transport::lineage::witness::Witness>,
     isolation: Arc<IsolationDetector>,
 }
 
@@ -59,6 +61,8 @@ impl Participation {
             watch,
             bootstrap: Arc::clone(endpoint.bootstrap()),
             settings: Arc::clone(endpoint.cluster_settings()),
+            #[cfg(feature = "monitor")]
+            witness: Arc::clone(endpoint.witness()),
             isolation: Arc::new(isolation),
         }
     }

@@ -13,7 +13,8 @@ use std::{collections::BTreeMap, net::SocketAddr, ops::RangeInclusive, time::Dur
 /// - 4: clients can address one of several groups.
 /// - 5: nodes compare their settings, and confirm each other's disks at bootstrap.
 /// - 6: nodes detect old copies and clones of each other's data directories.
-pub const WIRE_VERSIONS: RangeInclusive<u8> = 1..=6;
+/// - 7: nodes exchange their verdicts on those directories, so that a minority stops no majority.
+pub const WIRE_VERSIONS: RangeInclusive<u8> = 1..=7;
 
 /// Configuration of a node's endpoint.
 #[derive(Debug)]

@@ -266,6 +266,11 @@ impl Endpoint {
         &self.shared.cluster_settings
     }
 
+    #[cfg(feature = "monitor")]
+    pub(crate) fn witness(&self) -> &Arc<Witness> {
+        &self.shared.witness
+    }
+
     /// Adds a setting of the whole node that peers must have too.
     pub(crate) fn require_equal(&self, name: &str, value: &str) {
         let setting = [(name.to_owned(), value.to_owned())];

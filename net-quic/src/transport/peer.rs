@@ -170,10 +170,7 @@ pub(crate) enum ConnectionRejected {
          have it readmit the node (`--rejoin`)"
     )]
     OldCopy { boot: Boot, newest: Boot },
-    #[error(
-        "a later start of the node has written records that this process lacks. If two copies of \
-         its data directory have run, stop both and see docs/operating/old-copy.md"
-    )]
+    #[error("a later start of the node has written records that this process lacks")]
     Superseded,
     #[error(transparent)]
     Rejected(Rejection),

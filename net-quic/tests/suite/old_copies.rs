@@ -25,6 +25,9 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
+/// Long enough for every pair of nodes to have dialed each other.
+const CONNECT_TIME: Duration = Duration::from_secs(3);
+
 /// Three running nodes. The tests copy the directory of node 3.
 struct Nodes {
     running_nodes: BTreeMap<u16, ReplicaNode<Raft>>,
@@ -95,6 +98,44 @@ impl Nodes {
         copy_dir
     }
 
+    /// Starts the nodes `ids` with wire versions up to `version`, on their real directories or on those
+    /// of the drill.
+    async fn start_all(&mut self, ids: &[u16], is_drill: bool, version: u8) {
+        for &id in ids {
+            let configure = |settings: &mut Settings<Raft>| {
+                settings.limits.versions = 1..=version;
+                if is_drill {
+                    settings.durability = Durability::fsync(self.drill_dir(id));
+                }
+            };
+            let node = self.start_with(id, configure).await.unwrap();
+            self.running_nodes.insert(id, node);
+        }
+        sleep(CONNECT_TIME).await;
+    }
+
+    async fn stop_all(&mut self) {
+        while let Some((_, node)) = self.running_nodes.pop_first() {
+            node.shutdown().await.unwrap();
+        }
+    }
+
+    fn drill_dir(&self, id: u16) -> PathBuf {
+        self.dir.scratch(&format!("drill-{id}"))
+    }
+
+    /// A stopped cluster whose copy has run once.
+    async fn after_restore_drill() -> Self {
+        let mut nodes = Self::new().await;
+        nodes.stop_all().await;
+        for id in 1..=3 {
+            copy_directory(&nodes.dir.data(NodeId(id)), &nodes.drill_dir(id));
+        }
+        nodes.start_all(&[1, 2, 3], true, 7).await;
+        nodes.stop_all().await;
+        nodes
+    }
+
     /// Checks that a node on `copy_dir` stops and stays stopped. Returns the evidence.
     async fn assert_stops_as_old_copy(&self, copy_dir: &Path) -> String {
         let mut node = self.start_copy(copy_dir).await.unwrap();
@@ -120,6 +161,10 @@ fn an_old_copy_stops_although_its_only_witness_has_restarted() {
         nodes.commit_command().await;
         for id in [3, 1] {
             nodes.stop(id).await;
+        }
+        // Starts that no peer has accepted give the copy no support.
+        for _ in 0..2 {
+            nodes.start_copy(&copy_dir).await.unwrap().shutdown().await.unwrap();
         }
         nodes.start(1).await;
         let evidence = nodes.assert_stops_as_old_copy(&copy_dir).await;
@@ -164,6 +209,12 @@ fn an_operator_can_accept_an_old_copy() {
         nodes.commit_command().await;
         nodes.start(2).await;
         nodes.commit_command().await;
+        // The peers see a higher boot number than the copy will have.
+        for _ in 0..3 {
+            nodes.stop(3).await;
+            nodes.start(3).await;
+        }
+        nodes.commit_command().await;
         nodes.stop(3).await;
         nodes.assert_stops_as_old_copy(&copy_dir).await;
         fs::write(copy_dir.join("accept-old-copy"), "").unwrap();
@@ -181,7 +232,7 @@ fn an_operator_can_accept_an_old_copy() {
 fn a_rolling_upgrade_raises_no_alarm() {
     in_virtual_time(async {
         let mut nodes = Nodes::new().await;
-        for max_version in [5, 6] {
+        for max_version in [5, 6, 7] {
             for id in 1..=3 {
                 nodes.stop(id).await;
                 // Release 0.1.2 has wire version 5, and does not write this file.
@@ -275,5 +326,61 @@ fn a_group_that_is_removed_reclaimed_and_added_again_raises_no_alarm() {
         hosts.try_start_replica(3, join_settings()).await.unwrap();
         hosts.stop(2).await;
         assert_eq!(add(&mut session, 1).await, 2);
+    });
+}
+
+#[test]
+fn a_node_from_a_restore_drill_does_not_stop_the_majority() {
+    // If the real node 1 has not run since the copy, the others have no evidence against the drill.
+    for (real_nodes, version) in [(&[1, 2, 3][..], 7), (&[2, 3], 7), (&[1, 2, 3], 6)] {
+        in_virtual_time(async move {
+            let mut nodes = Nodes::after_restore_drill().await;
+            nodes.start_all(real_nodes, false, version).await;
+            nodes.commit_command().await;
+            nodes.stop_all().await;
+            nodes.start_all(&[1], true, version).await;
+            // Node 2 meets the stale node before it meets node 3.
+            nodes.start_all(&[2], false, version).await;
+            let reason = nodes.running_nodes[&2].readiness().unwrap_err().to_string();
+            assert!(version < 7 || reason.contains("for an old copy"), "{reason}");
+            nodes.start_all(&[3], false, version).await;
+            let stale_node = nodes.running_nodes.remove(&1).unwrap();
+            nodes.commit_command().await;
+            assert!(stale_node.readiness().is_err());
+            assert!(nodes.running_nodes.values().all(|node| node.readiness().is_ok()));
+            // In version 6, the majority may have stopped it.
+            assert!(stale_node.shutdown().await.is_ok() || version < 7);
+            nodes.start(1).await;
+            nodes.commit_command().await;
+        });
+    }
+}
+
+#[test]
+fn deleting_the_marker_clears_a_wrong_verdict_but_not_a_right_one() {
+    in_virtual_time(async {
+        let mut nodes = Nodes::after_restore_drill().await;
+        // No peer has met the real node 3 since the copy, so the drill looks like the newer history.
+        nodes.start_all(&[1], true, 7).await;
+        let data_dir = nodes.dir.data(NodeId(3));
+        for _ in 0..2 {
+            nodes.assert_stops_as_old_copy(&data_dir).await;
+            fs::remove_file(data_dir.join("old-copy")).unwrap();
+        }
+        nodes.stop_all().await;
+        nodes.start_all(&[1, 2, 3], false, 7).await;
+        nodes.commit_command().await;
+    });
+}
+
+#[test]
+fn a_majority_stops_an_old_copy_in_the_wire_version_of_release_0_1_3() {
+    in_virtual_time(async {
+        let mut nodes = Nodes::new().await;
+        let copy_dir = nodes.copy_node_3_dir();
+        nodes.stop_all().await;
+        nodes.start_all(&[1, 2, 3], false, 6).await;
+        nodes.stop(3).await;
+        nodes.assert_stops_as_old_copy(&copy_dir).await;
     });
 }

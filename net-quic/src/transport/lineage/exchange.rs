@@ -1,9 +1,16 @@
 //! Exchanges lineages and positions on a connection between two nodes.
 //!
-//! Each end sends its lineage after the hellos, and reads no message before it has checked the
-//! other's. It rejects a copy by closing the connection with [`OLD_COPY`] and the evidence.
+//! After the hellos, each end sends its lineage and then its [`Verdict`] on the other's. Nothing is
+//! recorded and no message is read unless both accept.
+//!
+//! Release 0.1.3 sends no verdict. It accuses a peer by closing the connection with [`OLD_COPY`], and
+//! stops whenever it receives that code. So the code is sent and obeyed only for a majority.
 
-use super::{Evidence, Lineage, Relation, witness::PeerPosition};
+use super::{
+    Evidence, Lineage, Relation,
+    verdict::Verdict,
+    witness::{Conflict, PeerDisk, PeerPosition},
+};
 use crate::transport::{
     bulk::{self, TransferMessage},
     close::{CLOSED, OLD_COPY},
@@ -15,7 +22,7 @@ use crate::transport::{
     shared::Shared,
     stats::Counter,
 };
-use consensus_core::{NodeId, Wire, codec, platform::NodeBug};
+use consensus_core::{NodeId, Wire, codec, majority, platform::NodeBug};
 use quinn::{Connection, ConnectionError};
 use std::{
     net::SocketAddr,
@@ -26,7 +33,10 @@ use tokio::time::timeout;
 
 /// The first wire version in which nodes exchange lineages.
 const LINEAGE_SINCE: u8 = 6;
-const LINEAGE_BYTES_MAX: u32 = 4 << 10;
+/// The first wire version in which nodes exchange verdicts.
+const VERDICT_SINCE: u8 = 7;
+/// Enough for a verdict that lists every disk that a node remembers.
+const FRAME_BYTES_MAX: u32 = 64 << 10;
 
 /// How long a connected process has to respond when a later one connects from another address, in
 /// addition to four round trips. A node that crashed and moved at once waits this long.
@@ -35,6 +45,7 @@ const ORIGINAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Begins a frame with a position: the reserved group ID 2³² − 1, and a kind that no message has.
 const POSITION_TAG: [u8; 6] = [0xff, 0xff, 0xff, 0xff, 0x0f, 0];
 
+const CONFLICT_ADVICE: &str = "Keep all directories, and see docs/operating/old-copy.md";
 const STOP_MESSAGE: &str =
     "this node runs on an old copy or a clone of its data directory, and stops";
 
@@ -61,64 +72,143 @@ pub(crate) async fn run(
     peer: &Peer,
     established: &mut EstablishedConnection,
 ) -> Result<PeerPosition, CloseReason> {
-    if shared.witness.evidence().is_some() {
-        return Err(CloseReason::new(Counter::StaleBoot, STOP_MESSAGE));
-    }
+    check_not_stopped(shared)?;
     if established.version < LINEAGE_SINCE {
         return Ok(PeerPosition::default());
     }
-    let announcement_future =
-        timeout(shared.limits.frame_deadline, send_and_receive(shared, established));
-    let timeout_error = |_| CloseReason::new(Counter::HandshakeTimeout, "no lineage in time");
-    let lineage = match announcement_future.await.map_err(timeout_error)?? {
-        Announcement::Disk { lineage } if !NodeBug::OldCopy.is_planted() => lineage,
-        _ => return Ok(PeerPosition::default()),
+    let witness = &shared.witness;
+    let deadline = shared.limits.frame_deadline;
+    let announcement = witness
+        .own_lineage()
+        .map_or(Announcement::NoDisk, |lineage| Announcement::Disk { lineage });
+    let lineage = match send_and_receive(established, &announcement, deadline).await? {
+        Announcement::Disk { lineage } if !NodeBug::OldCopy.is_planted() => Some(lineage),
+        _ => None,
     };
-    let hello = &established.hello;
-    let peer_disk = (peer.node, hello.disk);
+    let sent = match &lineage {
+        Some(lineage) => judge(shared, connection, peer, &established.hello, lineage).await,
+        None => Verdict::Accepted,
+    };
+    let has_verdicts = established.version >= VERDICT_SINCE;
+    let received = if has_verdicts {
+        send_and_receive(established, &sent, deadline.saturating_add(ORIGINAL_TIMEOUT)).await?
+    } else {
+        Verdict::Accepted
+    };
+    let Some(description) = describe_conflict(connection, peer.node, &sent, &received) else {
+        return match lineage {
+            Some(lineage) => record(shared, peer, &established.hello, lineage),
+            None => Ok(PeerPosition::default()),
+        };
+    };
+    let close_reason = CloseReason::new(Counter::StaleBoot, &description);
+    witness.set_conflict(peer.node, Conflict { description, demands_stop: false });
+    if let Some(evidence) = received.objection()
+        && witness.must_stop(peer.node, &sent, &received)
+    {
+        stop(shared, peer.node, evidence);
+    }
+    if has_verdicts {
+        // Closing would discard a verdict that the peer has not acknowledged.
+        let _ = established.send.finish();
+        let _ = timeout(deadline, established.send.stopped()).await;
+    } else if let Verdict::Accused { evidence, connected_peers, .. } = &sent
+        && is_majority(shared, connected_peers.len() + 1)
+    {
+        connection.close(OLD_COPY, evidence.as_bytes());
+    }
+    // This also discards a demand to stop from a peer whose history this node rejects.
+    close_reason.close_connection(connection);
+    Err(close_reason)
+}
+
+fn check_not_stopped(shared: &Shared) -> Result<(), CloseReason> {
+    match shared.witness.evidence() {
+        Some(_) => Err(CloseReason::new(Counter::StaleBoot, STOP_MESSAGE)),
+        None => Ok(()),
+    }
+}
+
+async fn judge(
+    shared: &Shared,
+    connection: &Connection,
+    peer: &Peer,
+    hello: &Hello,
+    lineage: &Lineage,
+) -> Verdict {
+    let disk = (peer.node, hello.disk);
     // A clone of an idle node lacks no record. In the other relations the records decide, and the
     // connected process may be the copy.
-    if shared.witness.relation_of(peer_disk, &lineage) == Some(Relation::Successor)
-        && let Some(address) = running_original_address(connection, peer, hello).await
-    {
-        return Err(reject_copy(connection, Evidence::OriginalRuns(address)));
-    }
-    let reject_stale =
-        |reason: ConnectionRejected| Err(CloseReason::new(Counter::StaleBoot, reason.to_string()));
+    let running_original = match shared.witness.lineage_of(disk) {
+        Some(witnessed) if lineage.relation_to(&witnessed) == Relation::Successor => {
+            running_original_address(connection, peer, hello).await.map(Evidence::OriginalRuns)
+        }
+        _ => None,
+    };
+    let connected_disks: Vec<PeerDisk> = shared
+        .peer_table
+        .all()
+        .iter()
+        .filter(|peer| peer.is_connected())
+        .filter_map(|peer| Some((peer.node, peer.disk()?)))
+        .collect();
+    shared.witness.judge(disk, lineage, running_original, &connected_disks)
+}
+
+/// Records the lineage of a peer that this node has accepted.
+fn record(
+    shared: &Shared,
+    peer: &Peer,
+    hello: &Hello,
+    lineage: Lineage,
+) -> Result<PeerPosition, CloseReason> {
+    // Another peer may have stopped this node during the exchange.
+    check_not_stopped(shared)?;
+    let disk = (peer.node, hello.disk);
+    // An old copy that the operator has accepted may have a lower boot number.
+    let is_new_generation = shared
+        .witness
+        .lineage_of(disk)
+        .is_some_and(|witnessed| witnessed.generation < lineage.generation);
     let decide = |relation| match relation {
-        Relation::Same | Relation::Successor => Ok(()),
-        Relation::Predecessor if peer.is_connected() => reject_stale(ConnectionRejected::StaleBoot),
-        Relation::Predecessor | Relation::Original => {
-            // The copy is shown the evidence when it reconnects.
+        Relation::Same | Relation::Successor if !is_new_generation => Ok(()),
+        Relation::Predecessor if peer.is_connected() => Err(ConnectionRejected::StaleBoot),
+        Relation::Same | Relation::Successor | Relation::Predecessor | Relation::Original => {
+            // The other process is shown the evidence when it reconnects.
             if let Some(copy_connection) = peer.forget_boot(hello.disk) {
                 copy_connection.close(CLOSED, b"the original of this disk has connected");
             }
             Ok(())
         }
-        Relation::Superseded => reject_stale(ConnectionRejected::Superseded),
-        Relation::Copy(evidence) => Err(reject_copy(connection, evidence)),
+        // Another process has connected or written since the verdict.
+        Relation::Superseded | Relation::Copy(_) => Err(ConnectionRejected::Superseded),
     };
-    shared.witness.observe(peer_disk, lineage, decide)
+    shared
+        .witness
+        .observe(disk, lineage, decide)
+        .map_err(|reason| CloseReason::new(Counter::StaleBoot, reason.to_string()))
 }
 
-async fn send_and_receive(
-    shared: &Shared,
+async fn send_and_receive<T: Wire>(
     established: &mut EstablishedConnection,
-) -> Result<Announcement, CloseReason> {
-    let own_lineage = shared.witness.own_lineage();
+    message: &T,
+    deadline: Duration,
+) -> Result<T, CloseReason> {
     let mut frame = vec![0; PREFIX_BYTES];
-    own_lineage
-        .map_or(Announcement::NoDisk, |lineage| Announcement::Disk { lineage })
-        .encode(&mut frame);
+    message.encode(&mut frame);
     let length = (frame.len() - PREFIX_BYTES) as u32;
     frame[..PREFIX_BYTES].copy_from_slice(&length.to_le_bytes());
-    // The read reports a lost connection, with its cause.
-    let _ = established.send.write_all(&frame).await;
-    established.frames.set_limits(LINEAGE_BYTES_MAX, shared.limits.frame_deadline);
-    let closed_error = || CloseReason::new(Counter::PeersLost, "the stream ended after the hello");
-    let frame = established.frames.read_one().await?.ok_or_else(closed_error)?;
-    Announcement::decode(frame)
-        .map_err(|error| CloseReason::new(Counter::Undecodable, error.to_string()))
+    established.frames.set_limits(FRAME_BYTES_MAX, deadline);
+    let exchange = async {
+        // The read reports a lost connection, with its cause.
+        let _ = established.send.write_all(&frame).await;
+        established.frames.read_one().await
+    };
+    let response = timeout(deadline, exchange)
+        .await
+        .map_err(|_| CloseReason::new(Counter::HandshakeTimeout, "no lineage in time"))??
+        .ok_or_else(|| CloseReason::new(Counter::PeersLost, "the stream ended after the hello"))?;
+    T::decode(response).map_err(|error| CloseReason::new(Counter::Undecodable, error.to_string()))
 }
 
 /// The address of an earlier process that still has the log of this disk ID open. The sender of
@@ -142,31 +232,61 @@ async fn running_original_address(
     matches!(response, Ok(TransferMessage::Log { is_open: true })).then_some(address)
 }
 
-/// Sends the evidence to the copy, and returns the line for this node's log.
-fn reject_copy(connection: &Connection, evidence: Evidence) -> CloseReason {
-    connection.close(OLD_COPY, evidence.to_string().as_bytes());
-    let reason = format!(
-        "the node runs on an old copy of its data folder at {}, and is told to stop: {evidence}",
-        connection.remote_address()
-    );
-    CloseReason::new(Counter::StaleBoot, reason)
+/// The text for the log and for readiness. `None` if both ends accept each other.
+fn describe_conflict(
+    connection: &Connection,
+    peer: NodeId,
+    sent: &Verdict,
+    received: &Verdict,
+) -> Option<String> {
+    let address = connection.remote_address();
+    let finding = match (sent.objection(), received.objection()) {
+        (None, None) => return None,
+        (None, Some(evidence)) => return Some(describe_accusation(peer, evidence)),
+        (Some(evidence), None) => format!(
+            "node {peer} at {address} seems to run on an old copy of its data directory: {evidence}"
+        ),
+        (Some(_), Some(_)) => format!(
+            "this node and node {peer} at {address} each take the other for an old copy, so two \
+             copies of the cluster have run"
+        ),
+    };
+    Some(format!("{finding}. {CONFLICT_ADVICE}"))
 }
 
-/// Cuts this node off if `peer` has closed `connection` with proof that it runs on a copy. Call it
-/// before closing the connection here, which overwrites the peer's reason.
+fn describe_accusation(peer: NodeId, evidence: &str) -> String {
+    let evidence = evidence.escape_debug();
+    format!("node {peer} takes this node for an old copy: {evidence}. {CONFLICT_ADVICE}")
+}
+
+/// Whether `node_count` nodes are a majority of all nodes that this process has known.
+fn is_majority(shared: &Shared, node_count: usize) -> bool {
+    node_count >= majority(shared.peer_table.all().len() + 1)
+}
+
+/// Handles an accusation by a `peer` of release 0.1.3. Call it before closing the connection here,
+/// which overwrites the peer's reason.
 pub(crate) fn check_close_reason(shared: &Shared, connection: &Connection, peer: NodeId) {
     if let Some(ConnectionError::ApplicationClosed(close)) = connection.close_reason()
         && close.error_code == OLD_COPY
         && shared.witness.own_lineage().is_some()
     {
         let evidence = String::from_utf8_lossy(&close.reason);
-        let evidence = format!("node {peer} reports that {}", evidence.escape_debug());
-        shared.witness.set_evidence(evidence);
-        // Peers that have seen less would keep counting this node until its replicas have stopped.
-        let peers = shared.peer_table.all();
-        for connection in peers.iter().filter_map(|peer| peer.connection()) {
-            connection.close(CLOSED, STOP_MESSAGE.as_bytes());
+        let description = describe_accusation(peer, &evidence);
+        shared.stats.count_and_warn(Counter::StaleBoot, peer, &description);
+        shared.witness.set_conflict(peer, Conflict { description, demands_stop: true });
+        if is_majority(shared, shared.witness.stop_demand_count()) {
+            stop(shared, peer, &evidence);
         }
+    }
+}
+
+/// Cuts this node off, and has its directory marked as a copy.
+fn stop(shared: &Shared, accuser: NodeId, evidence: &str) {
+    shared.witness.set_evidence(format!("node {accuser} reports that {}", evidence.escape_debug()));
+    // Peers that have seen less would keep counting this node until its replicas have stopped.
+    for connection in shared.peer_table.all().iter().filter_map(|peer| peer.connection()) {
+        connection.close(CLOSED, STOP_MESSAGE.as_bytes());
     }
 }
 

@@ -10,12 +10,15 @@
 //! copy                   └ boot 2 ──────    boot 2 started at 60: it lacks 30 records
 //! ```
 //!
-//! This file has the rule. `witness` holds what a node has seen, `exchange` applies the rule to a
-//! connection, and `node::old_copy` stores the result and stops the node.
+//! This file compares two lineages. `witness` holds what a node has seen, `verdict` decides which
+//! node stops, `exchange` applies both to a connection, and `node::old_copy` stores the result.
 
 pub(crate) mod exchange;
 #[cfg(test)]
+mod histories;
+#[cfg(test)]
 mod tests;
+mod verdict;
 pub(crate) mod witness;
 
 use consensus_core::{Boot, DecodeError, Decoder, Field};
@@ -26,7 +29,7 @@ use std::cmp::Ordering;
 const STARTS_MAX: usize = 32;
 
 /// One start of a node.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Start {
     pub(crate) boot: Boot,
     /// Random, because a copy and its original use the same boot numbers.
@@ -36,7 +39,7 @@ pub(crate) struct Start {
 }
 
 /// The recent history of a data directory.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Lineage {
     /// How often an operator has accepted the loss of records. A higher generation overrides
     /// everything that was seen of a lower one.
@@ -111,6 +114,22 @@ impl Lineage {
         self.start_after(boot).map_or(self.position, |next| next.position)
     }
 
+    fn last_common_start(&self, other: &Self) -> Option<Start> {
+        self.starts().rfind(|start| other.starts().any(|other_start| other_start == *start))
+    }
+
+    /// The first boot in which this history has gone beyond its fork from `other`. Zero if the fork
+    /// is older than the remembered starts.
+    fn first_boot_apart_from(&self, other: &Self) -> Boot {
+        let Some(Start { boot, .. }) = self.last_common_start(other) else {
+            return Boot(0);
+        };
+        match self.start_after(boot) {
+            Some(next) if next.position <= other.end_position_of(boot) => next.boot,
+            _ => boot,
+        }
+    }
+
     /// Compares this claimed lineage with `witnessed_lineage`, which was seen last.
     pub(crate) fn relation_to(&self, witnessed_lineage: &Self) -> Relation {
         let last_witnessed_start = witnessed_lineage.current_start;
@@ -141,9 +160,7 @@ impl Lineage {
         }
         // Two processes have continued one history, and the one that was seen may be the copy. The
         // original has written more in their last common start, or is still running in it.
-        let common_start =
-            self.starts().rfind(|start| witnessed_lineage.starts().any(|other| other == *start));
-        let Some(common_start) = common_start else {
+        let Some(common_start) = self.last_common_start(witnessed_lineage) else {
             return Relation::Copy(Evidence::LostStart(last_witnessed_start.boot));
         };
         let fork_position = witnessed_lineage.end_position_of(common_start.boot);

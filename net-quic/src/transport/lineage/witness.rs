@@ -1,7 +1,8 @@
 //! A node's own lineage, and the lineages that it has seen of its peers.
 
 use super::{Lineage, Relation};
-use consensus_core::{DiskId, NodeId};
+use consensus_core::{Boot, DiskId, NodeId};
+use std::collections::BTreeMap;
 use std::sync::{
     Arc, Mutex, MutexGuard, OnceLock, PoisonError,
     atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
@@ -18,6 +19,18 @@ pub(crate) type PeerDisk = (NodeId, DiskId);
 /// The highest position that one process of a peer has announced.
 pub(crate) type PeerPosition = Arc<AtomicU64>;
 
+/// For each peer, this node's own boot number at their last connection.
+pub(crate) type Contacts = Vec<(PeerDisk, Boot)>;
+
+/// Why the last connection with a peer was rejected.
+#[derive(Debug)]
+pub(super) struct Conflict {
+    #[cfg_attr(not(feature = "monitor"), allow(dead_code))]
+    pub(super) description: String,
+    /// Whether a peer of release 0.1.3 has told this node to stop.
+    pub(super) demands_stop: bool,
+}
+
 /// Shared by a node's log and its endpoint. The default belongs to an endpoint without a disk.
 #[derive(Debug, Default)]
 pub(crate) struct Witness {
@@ -26,6 +39,7 @@ pub(crate) struct Witness {
     is_log_closed: AtomicBool,
     /// In the order of their last connections.
     peers: Mutex<Vec<WitnessedPeer>>,
+    conflicts: Mutex<BTreeMap<NodeId, Conflict>>,
     /// A peer's proof that this node runs on a copy.
     evidence: OnceLock<String>,
     /// Notified when there is evidence, or the peers' lineages should be stored without delay.
@@ -37,11 +51,13 @@ struct WitnessedPeer {
     disk: PeerDisk,
     lineage: Lineage,
     position: PeerPosition,
+    /// This node's boot number at the last connection.
+    own_boot: Boot,
 }
 
 impl WitnessedPeer {
-    fn new((disk, lineage): (PeerDisk, Lineage)) -> Self {
-        Self { disk, position: Arc::new(lineage.position.into()), lineage }
+    fn new(disk: PeerDisk, lineage: Lineage, own_boot: Boot) -> Self {
+        Self { disk, position: Arc::new(lineage.position.into()), lineage, own_boot }
     }
 
     fn lineage(&self) -> Lineage {
@@ -54,11 +70,26 @@ impl Witness {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sets the stored state, before the first record is written.
-    pub(crate) fn start(&self, own_lineage: Lineage, peers: Vec<(PeerDisk, Lineage)>) {
+    fn lock_conflicts(&self) -> MutexGuard<'_, BTreeMap<NodeId, Conflict>> {
+        self.conflicts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sets the stored state, before the first record is written. A peer that `contacts` lacks may
+    /// have been connected as late as in the previous boot.
+    pub(crate) fn start(
+        &self,
+        own_lineage: Lineage,
+        peers: Vec<(PeerDisk, Lineage)>,
+        contacts: &Contacts,
+    ) {
+        let previous_boot = Boot(own_lineage.current_start.boot.0.saturating_sub(1));
         self.position.store(own_lineage.position, SeqCst);
         assert!(self.own_lineage.set(own_lineage).is_ok(), "a node starts once");
-        *self.lock_peers() = peers.into_iter().map(WitnessedPeer::new).collect();
+        let restore = |(disk, lineage)| {
+            let contact = contacts.iter().find(|(contact_disk, _)| *contact_disk == disk);
+            WitnessedPeer::new(disk, lineage, contact.map_or(previous_boot, |(_, boot)| *boot))
+        };
+        *self.lock_peers() = peers.into_iter().map(restore).collect();
     }
 
     /// This node's lineage. `None` without a disk.
@@ -100,15 +131,34 @@ impl Witness {
         self.changed.notify_one();
     }
 
+    /// Sorted, so that a reconnect changes nothing.
+    pub(crate) fn contacts(&self) -> Contacts {
+        let mut contacts: Contacts =
+            self.lock_peers().iter().map(|peer| (peer.disk, peer.own_boot)).collect();
+        contacts.sort_unstable();
+        contacts
+    }
+
+    /// Remembers `conflict` until `peer` connects.
+    pub(super) fn set_conflict(&self, peer: NodeId, conflict: Conflict) {
+        self.lock_conflicts().insert(peer, conflict);
+    }
+
+    pub(super) fn stop_demand_count(&self) -> usize {
+        self.lock_conflicts().values().filter(|conflict| conflict.demands_stop).count()
+    }
+
+    /// Describes a conflict with a peer that is not among `connected_nodes`.
+    #[cfg(feature = "monitor")]
+    pub(crate) fn conflict(&self, connected_nodes: &[NodeId]) -> Option<String> {
+        let conflicts = self.lock_conflicts();
+        let (_, conflict) = conflicts.iter().find(|(peer, _)| !connected_nodes.contains(peer))?;
+        Some(conflict.description.clone())
+    }
+
     /// `None` if nothing was seen of `disk`.
-    pub(super) fn relation_of(
-        &self,
-        disk: PeerDisk,
-        claimed_lineage: &Lineage,
-    ) -> Option<Relation> {
-        let peers = self.lock_peers();
-        let witnessed_peer = peers.iter().find(|witnessed_peer| witnessed_peer.disk == disk)?;
-        Some(claimed_lineage.relation_to(&witnessed_peer.lineage()))
+    pub(super) fn lineage_of(&self, disk: PeerDisk) -> Option<Lineage> {
+        self.lock_peers().iter().find(|peer| peer.disk == disk).map(WitnessedPeer::lineage)
     }
 
     /// Compares `claimed_lineage` with what was seen of `disk`, and records it if `decide` accepts the
@@ -125,12 +175,18 @@ impl Witness {
             claimed_lineage.relation_to(&peers[index].lineage())
         });
         decide(relation)?;
+        self.lock_conflicts().remove(&disk.0);
+        let own_boot = self.own_lineage.get().map_or(Boot(0), |own| own.current_start.boot);
+        if index.is_none_or(|index| peers[index].own_boot != own_boot) {
+            // A crash must not make this node forget that a peer has accepted this start.
+            self.changed.notify_one();
+        }
         let witnessed_peer = match index.map(|index| peers.remove(index)) {
             Some(witnessed_peer) if relation == Relation::Same => {
                 witnessed_peer.position.fetch_max(claimed_lineage.position, SeqCst);
-                witnessed_peer
+                WitnessedPeer { own_boot, ..witnessed_peer }
             }
-            _ => WitnessedPeer::new((disk, claimed_lineage)),
+            _ => WitnessedPeer::new(disk, claimed_lineage, own_boot),
         };
         if peers.len() >= DISKS_MAX {
             peers.remove(0);

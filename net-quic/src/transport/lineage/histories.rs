@@ -1,0 +1,271 @@
+//! Checks the rule in every short history of copying, starting, writing and connecting three nodes.
+//!
+//! Each node has two directories, and runs on at most one of them at a time. The checks use only
+//! what really happened: which records each directory holds, and who has seen them.
+
+use super::{
+    Lineage, Start,
+    verdict::Verdict,
+    witness::{Contacts, PeerDisk, Witness},
+};
+use consensus_core::{Boot, DiskId, NodeId};
+use std::collections::HashSet;
+
+const NODES: [usize; 3] = [0, 1, 2];
+/// The number of arbitrary steps after each prefix. `LINEAGE_STEPS` overrides it.
+const STEPS: usize = 4;
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    /// Copies the node's first directory to its second.
+    Copy(usize),
+    /// Ends the node's process, and starts another on one of its directories.
+    Start(usize, usize),
+    /// Writes a record, and announces it to the connected peers.
+    Write(usize),
+    Connect(usize, usize),
+}
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Directory {
+    lineage: Lineage,
+    peers: Vec<(PeerDisk, Lineage)>,
+    contacts: Contacts,
+    is_marked: bool,
+    /// One bit for each record. The rule sees neither this field nor those below.
+    records: u64,
+    seen_records: [u64; 3],
+    has_started_since_copy: bool,
+    /// One bit for each directory of each peer that has connected to such a start.
+    partners: [u8; 3],
+}
+
+impl Directory {
+    fn witness(&self) -> Witness {
+        let witness = Witness::default();
+        witness.start(self.lineage.clone(), self.peers.clone(), &self.contacts);
+        witness
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Cluster {
+    directories: [Vec<Directory>; 3],
+    /// The directory of each node's last start.
+    active: [usize; 3],
+    is_connected: [[bool; 3]; 3],
+}
+
+type StopRule = fn(&Witness, NodeId, &Verdict, &Verdict) -> bool;
+
+fn disk(node: usize) -> PeerDisk {
+    (NodeId(node as u16 + 1), DiskId(1))
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let directory = Directory {
+            lineage: Lineage::new(Start { boot: Boot(1), nonce: 0, position: 0 }),
+            peers: Vec::new(),
+            contacts: Vec::new(),
+            is_marked: false,
+            records: 0,
+            seen_records: [0; 3],
+            has_started_since_copy: false,
+            partners: [0; 3],
+        };
+        Self {
+            directories: NODES.map(|_| vec![directory.clone()]),
+            active: [0; 3],
+            is_connected: [[false; 3]; 3],
+        }
+    }
+
+    fn directory(&mut self, node: usize) -> &mut Directory {
+        &mut self.directories[node][self.active[node]]
+    }
+
+    fn is_enabled(&self, step: Step) -> bool {
+        let can_run = |node: usize, index: usize| {
+            self.directories[node].get(index).is_some_and(|directory| !directory.is_marked)
+        };
+        let runs = |node: usize| can_run(node, self.active[node]);
+        match step {
+            Step::Copy(node) => self.directories[node].len() == 1,
+            Step::Start(node, index) => can_run(node, index),
+            Step::Write(node) => runs(node),
+            Step::Connect(a, b) => runs(a) && runs(b) && !self.is_connected[a][b],
+        }
+    }
+
+    fn apply(&mut self, step: Step, rule: StopRule) -> Result<(), &'static str> {
+        match step {
+            Step::Copy(node) => {
+                let original = self.directory(node);
+                original.has_started_since_copy = false;
+                original.partners = [0; 3];
+                let copy = original.clone();
+                self.directories[node].push(copy);
+            }
+            Step::Start(node, index) => {
+                self.disconnect(node);
+                self.active[node] = index;
+                let directory = self.directory(node);
+                directory.has_started_since_copy = true;
+                directory.lineage = directory.lineage.followed_by(Start {
+                    boot: Boot(directory.lineage.current_start.boot.0 + 1),
+                    nonce: index as u64,
+                    position: directory.lineage.position,
+                });
+            }
+            Step::Write(node) => {
+                let index = self.active[node] as u64;
+                let directory = self.directory(node);
+                directory.records |= 1 << (2 * directory.lineage.position + index);
+                directory.lineage.position += 1;
+                for peer in NODES {
+                    if self.is_connected[node][peer] {
+                        self.admit(peer, node)?;
+                    }
+                }
+            }
+            Step::Connect(a, b) => self.connect(a, b, rule)?,
+        }
+        Ok(())
+    }
+
+    fn disconnect(&mut self, node: usize) {
+        self.is_connected[node] = [false; 3];
+        self.is_connected.iter_mut().for_each(|row| row[node] = false);
+    }
+
+    fn judge(&mut self, node: usize, peer: usize) -> Verdict {
+        let connected = NODES.into_iter().filter(|other| self.is_connected[node][*other]);
+        let connected: Vec<_> = connected.map(disk).collect();
+        let witness = self.directory(node).witness();
+        witness.judge(disk(peer), &self.directory(peer).lineage, None, &connected)
+    }
+
+    fn connect(&mut self, a: usize, b: usize, rule: StopRule) -> Result<(), &'static str> {
+        let from_a = self.judge(a, b);
+        let from_b = self.judge(b, a);
+        if from_a == Verdict::Accepted && from_b == Verdict::Accepted {
+            return self.admit(a, b).and_then(|()| self.admit(b, a));
+        }
+        let third = 3 - a - b;
+        for (node, peer, sent, received) in [(a, b, &from_a, &from_b), (b, a, &from_b, &from_a)] {
+            if *received != Verdict::Accepted && self.directories[node].len() == 1 {
+                return Err("a directory that was never copied is rejected");
+            }
+            let partners = self.directory(node).partners[third];
+            let is_outvoted =
+                self.is_connected[peer][third] && partners & (1 << self.active[third]) != 0;
+            if rule(&self.directory(node).witness(), disk(peer).0, sent, received) {
+                if partners != 0 && !is_outvoted {
+                    return Err("a minority stops a member of a majority");
+                }
+                self.directory(node).is_marked = true;
+                self.disconnect(node);
+            } else if partners == 0
+                && self.active[node] == 1
+                && self.directories[peer].len() == 1
+                && self.directory(peer).seen_records[node] & !self.directory(node).records != 0
+            {
+                return Err("a lone copy keeps running after it has met its witness");
+            }
+        }
+        Ok(())
+    }
+
+    fn admit(&mut self, node: usize, peer: usize) -> Result<(), &'static str> {
+        let Directory { lineage, records, .. } = self.directory(peer).clone();
+        let peer_index = self.active[peer];
+        self.is_connected[node][peer] = true;
+        let directory = self.directory(node);
+        if directory.seen_records[peer] & !records != 0 {
+            return Err("a witness admits a directory that lacks records");
+        }
+        directory.seen_records[peer] = records;
+        directory.partners[peer] |= u8::from(directory.has_started_since_copy) << peer_index;
+        let witness = directory.witness();
+        witness.observe(disk(peer), lineage, |_| Ok::<_, &str>(()))?;
+        directory.peers = witness.peers();
+        directory.peers.sort_by_key(|(disk, _)| *disk);
+        directory.contacts = witness.contacts();
+        Ok(())
+    }
+}
+
+/// Starts `nodes` on their directories with `index`, connects them, and lets each write.
+fn run_together(nodes: &[usize], index: usize) -> Vec<Step> {
+    let mut steps: Vec<_> = nodes.iter().map(|node| Step::Start(*node, index)).collect();
+    for a in nodes {
+        steps.extend(nodes.iter().filter(|b| a < b).map(|b| Step::Connect(*a, *b)));
+    }
+    steps.extend(nodes.iter().map(|node| Step::Write(*node)));
+    steps
+}
+
+/// Returns the number of states, or the first violation with its history.
+fn explore(rule: StopRule) -> Result<usize, String> {
+    // Forks take many steps to set up, so the search also begins after the common ones.
+    let running = run_together(&NODES, 0);
+    let copied = [&running[..], &NODES.map(Step::Copy)].concat();
+    let mut prefixes = vec![Vec::new(), running, copied.clone()];
+    for drill in [&NODES[..], &[0, 1]] {
+        for real in [&NODES[..], &[1, 2], &[]] {
+            prefixes.push([copied.clone(), run_together(drill, 1), run_together(real, 0)].concat());
+        }
+    }
+    prefixes.push([copied, NODES.map(Step::Write).into(), run_together(&NODES, 1)].concat());
+    let mut frontier = Vec::new();
+    for prefix in prefixes {
+        let mut cluster = Cluster::new();
+        prefix.iter().try_for_each(|step| cluster.apply(*step, rule))?;
+        frontier.push((cluster, prefix));
+    }
+    let steps = NODES.map(|node| {
+        let connect = Step::Connect(node, (node + 1) % 3);
+        [Step::Copy(node), Step::Start(node, 0), Step::Start(node, 1), Step::Write(node), connect]
+    });
+    let mut visited = HashSet::new();
+    for _ in 0..std::env::var("LINEAGE_STEPS").map_or(STEPS, |count| count.parse().unwrap()) {
+        for (cluster, history) in std::mem::take(&mut frontier) {
+            for step in steps.into_iter().flatten().filter(|step| cluster.is_enabled(*step)) {
+                let mut next = cluster.clone();
+                let history = [&history[..], &[step]].concat();
+                next.apply(step, rule).map_err(|violation| format!("{violation}: {history:?}"))?;
+                if visited.insert(next.clone()) {
+                    frontier.push((next, history));
+                }
+            }
+        }
+    }
+    Ok(visited.len())
+}
+
+#[test]
+fn no_majority_is_stopped_and_no_witness_admits_a_copy() {
+    let state_count = explore(Witness::must_stop).unwrap();
+    println!("{state_count} states");
+    assert!(state_count > 10_000);
+}
+
+#[test]
+fn simpler_rules_fail() {
+    let rules: [(StopRule, &str); 3] = [
+        // Release 0.1.3 believes every accuser.
+        (|_, _, _, received| matches!(received, Verdict::Accused { .. }), "a minority stops"),
+        (
+            |_, _, sent, received| {
+                matches!((sent, received), (Verdict::Accepted, Verdict::Accused { .. }))
+            },
+            "a minority stops",
+        ),
+        (|_, _, _, _| false, "a lone copy keeps running"),
+    ];
+    for (rule, expected) in rules {
+        let violation = explore(rule).unwrap_err();
+        assert!(violation.starts_with(expected), "{violation}");
+    }
+}

@@ -1,0 +1,117 @@
+//! Decides whether a node that is accused of running on a copy stops.
+//!
+//! A rejected connection keeps a copy from voting with its witness. Stopping the copy also keeps it
+//! from voting with peers that have seen less. But an accusation only proves that the node's history
+//! has forked, and the accuser may be the one on the abandoned branch, as after a restore drill. So
+//! a node stops only if both of these hold:
+//!
+//! 1. It accepts the accuser's own history.
+//! 2. The accuser is connected to at least as many other nodes as have accepted this node's branch.
+//!
+//! A minority therefore never stops a member of a majority that has run together since the fork.
+//! The rule compares two counts, so it needs no membership, which the branches may disagree on.
+
+use super::{
+    Evidence, Lineage, Relation, Start,
+    witness::{PeerDisk, Witness},
+};
+use crate::transport::peer::ConnectionRejected;
+use consensus_core::{NodeId, codec};
+use std::collections::BTreeSet;
+
+/// What one end of a connection concludes from the other end's lineage.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Verdict {
+    Accepted,
+    /// The receiver must not connect, but may be the original.
+    Rejected {
+        reason: String,
+    },
+    /// The receiver runs on a copy, according to the sender's history.
+    Accused {
+        evidence: String,
+        /// What the sender has seen of the receiver's disk.
+        witnessed_lineage: Lineage,
+        /// The processes of third nodes to which the sender is connected.
+        connected_peers: Vec<(PeerDisk, Start)>,
+    },
+}
+
+codec! {
+    Verdict version 1 {
+        1 since 1 Control => Accepted {},
+        2 since 1 Control => Rejected { reason },
+        3 since 1 Control => Accused { evidence, witnessed_lineage, connected_peers },
+    }
+}
+
+impl Verdict {
+    /// Why the connection is rejected, if it is.
+    pub(super) fn objection(&self) -> Option<&str> {
+        match self {
+            Self::Accepted => None,
+            Self::Rejected { reason } => Some(reason),
+            Self::Accused { evidence, .. } => Some(evidence),
+        }
+    }
+}
+
+impl Witness {
+    /// Judges the lineage that a process claims for `disk`, and records nothing. `running_original`
+    /// is the evidence of an earlier process that still responds.
+    pub(super) fn judge(
+        &self,
+        disk: PeerDisk,
+        claimed_lineage: &Lineage,
+        running_original: Option<Evidence>,
+        connected_disks: &[PeerDisk],
+    ) -> Verdict {
+        let Some(witnessed_lineage) = self.lineage_of(disk) else {
+            return Verdict::Accepted;
+        };
+        let relation = claimed_lineage.relation_to(&witnessed_lineage);
+        match running_original.map_or(relation, Relation::Copy) {
+            Relation::Same | Relation::Successor | Relation::Predecessor | Relation::Original => {
+                Verdict::Accepted
+            }
+            Relation::Superseded => {
+                Verdict::Rejected { reason: ConnectionRejected::Superseded.to_string() }
+            }
+            Relation::Copy(evidence) => Verdict::Accused {
+                evidence: evidence.to_string(),
+                witnessed_lineage,
+                connected_peers: connected_disks
+                    .iter()
+                    .filter(|(node, _)| *node != disk.0)
+                    .filter_map(|disk| Some((*disk, self.lineage_of(*disk)?.current_start)))
+                    .collect(),
+            },
+        }
+    }
+
+    /// Whether this node stops after it has `sent` one verdict to `peer` and `received` the other.
+    pub(super) fn must_stop(&self, peer: NodeId, sent: &Verdict, received: &Verdict) -> bool {
+        let (Verdict::Accepted, Verdict::Accused { witnessed_lineage, connected_peers, .. }) =
+            (sent, received)
+        else {
+            return false;
+        };
+        let Some(own_lineage) = self.own_lineage() else {
+            return false;
+        };
+        let fork_boot = own_lineage.first_boot_apart_from(witnessed_lineage);
+        let supporters: BTreeSet<NodeId> = self
+            .contacts()
+            .into_iter()
+            .filter(|((node, _), own_boot)| *node != peer && *own_boot >= fork_boot)
+            .map(|((node, _), _)| node)
+            .collect();
+        // A supporter counts for the accuser too only if both mean the same process. Otherwise the
+        // accuser may be connected to a copy of it.
+        let opponents = connected_peers.iter().filter(|(disk, start)| {
+            !supporters.contains(&disk.0)
+                || self.lineage_of(*disk).is_some_and(|lineage| lineage.current_start == *start)
+        });
+        opponents.count() >= supporters.len()
+    }
+}
