@@ -191,6 +191,7 @@ mod config;
 mod election;
 mod identity;
 mod invariant;
+mod loss;
 mod membership;
 mod message;
 mod named_options;

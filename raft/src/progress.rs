@@ -40,6 +40,16 @@ struct Contradictions {
     last_round: Option<u64>,
 }
 
+/// A small entry that was sent behind large appends, to learn whether those were lost or only slow.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+struct LossProbe {
+    index: Index,
+    /// The last entry that was in flight ahead of the probe.
+    sent_after: Index,
+    /// A rejection has already moved `next` back, so those of the probe's copies mean nothing.
+    is_resolved: bool,
+}
+
 /// The replication state of one follower.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum ReplicationState {
@@ -103,6 +113,7 @@ pub(crate) struct Progress {
     /// An entry to resend although the follower may have it. The response reveals how far the logs
     /// match.
     pub(crate) resend_entry: Option<Index>,
+    loss_probe: Option<LossProbe>,
     /// Payload bytes acknowledged since the last heartbeat.
     recently_acked_bytes: usize,
     /// How often the in-flight limit was doubled because the follower was not catching up.
@@ -137,6 +148,7 @@ impl Progress {
             acked_round: 0,
             accepted_quiesce_round: 0,
             resend_entry: None,
+            loss_probe: None,
             recently_acked_bytes: 0,
             window_doublings: 0,
             last_append_at: IgnoredInEq(Time::ZERO),
@@ -163,14 +175,15 @@ impl Progress {
     #[inline]
     pub(crate) fn on_append_sent(&mut self, last_index: Index, bytes: usize) {
         match &mut self.state {
-            ReplicationState::Probe(has_append_in_flight) => *has_append_in_flight = true,
-            ReplicationState::Replicate => {
-                self.next = last_index.next();
-                self.inflight.push_back((last_index, bytes));
-                self.inflight_bytes += bytes;
+            ReplicationState::Probe(has_append_in_flight) => {
+                *has_append_in_flight = true;
+                self.clear_inflight();
             }
-            ReplicationState::Snapshot(_) => {}
+            ReplicationState::Replicate => self.next = last_index.next(),
+            ReplicationState::Snapshot(_) => return,
         }
+        self.inflight.push_back((last_index, bytes));
+        self.inflight_bytes += bytes;
     }
 
     /// Handles an acknowledgement that the follower's log matches up to `matched`. Returns whether
@@ -181,6 +194,7 @@ impl Progress {
         if matched >= self.matched {
             *self.contradictions = Contradictions::default();
         }
+        self.loss_probe.take_if(|probe| probe.index <= matched);
         let has_advanced = matched > self.matched;
         if has_advanced {
             self.matched = matched;
@@ -213,8 +227,11 @@ impl Progress {
     }
 
     fn become_replicate(&mut self) {
-        self.clear_inflight();
-        self.next = self.matched.next();
+        // An append in flight that continues the matching entries need not be sent again.
+        if self.next > self.matched.next() {
+            self.clear_inflight();
+        }
+        self.next = self.newest_append().map_or(self.matched, |(last_index, _)| last_index).next();
         self.state = ReplicationState::Replicate;
         let matched = self.matched;
         self.snapshot_offer =
@@ -238,9 +255,15 @@ impl Progress {
         is_voter: bool,
     ) -> bool {
         self.active = true;
+        // A loss probe may skip entries, so its rejection matters only while the appends ahead of it
+        // are unacknowledged.
+        let loss_probe = self.loss_probe.filter(|probe| probe.index.previous() == rejected_index);
+        let shows_loss = |probe: LossProbe| !probe.is_resolved && self.matched < probe.sent_after;
         let is_current = match self.state {
-            ReplicationState::Probe(_) => rejected_index == self.next.previous(),
-            ReplicationState::Replicate => true,
+            ReplicationState::Probe(_) => {
+                rejected_index == self.next.previous() || loss_probe.is_some_and(shows_loss)
+            }
+            ReplicationState::Replicate => loss_probe.is_none_or(shows_loss),
             ReplicationState::Snapshot(_) => false,
         };
         if is_current && !is_voter && rejected_index <= self.matched {
@@ -256,6 +279,7 @@ impl Progress {
             // The rejection proves that appends were lost, not slow. Without this reset, every loss
             // would double the wait, and a lossy link would end up with seconds between appends.
             self.backoff = Backoff::new(1);
+            self.loss_probe = self.loss_probe.map(|probe| LossProbe { is_resolved: true, ..probe });
             self.clear_inflight();
             self.state = ReplicationState::Probe(false);
             self.next = hint.min(rejected_index.previous()).next().max(self.matched.next());
@@ -282,15 +306,12 @@ impl Progress {
         }
     }
 
-    /// Detects lost appends. Called once per heartbeat interval, just before `next_round` is sent.
+    /// Returns whether appends may be lost. Called once per heartbeat interval, just before `next_round` is sent.
     ///
     /// Appends are suspect only if they have made no progress since a heartbeat that the follower
     /// has responded to. Until then they may still be in flight, because a round trip can span many
     /// intervals.
-    ///
-    /// The link may also just be slow, so only the newest in-flight entry is resent. The response
-    /// shows which earlier entries are missing, and the others are not sent twice.
-    pub(crate) fn tick(&mut self, next_round: u64) {
+    pub(crate) fn tick(&mut self, next_round: u64) -> bool {
         if let Some(snapshot_offer) = &mut self.snapshot_offer {
             snapshot_offer.stalled_rounds += 1;
             let stalled_rounds = snapshot_offer.stalled_rounds;
@@ -320,11 +341,36 @@ impl Progress {
             && self.backoff.is_due()
         {
             self.stalled_at = None;
-            match self.state {
-                ReplicationState::Replicate => self.resend_entry = Some(self.next.previous()),
-                _ => self.state = ReplicationState::Probe(false),
-            }
+            return true;
         }
+        false
+    }
+
+    /// The last index and the payload size of the newest append in flight.
+    pub(crate) fn newest_append(&self) -> Option<(Index, usize)> {
+        self.inflight.back().copied()
+    }
+
+    /// Resends the newest entry in flight or, while the match point is unknown, the only append.
+    pub(crate) fn resend_newest(&mut self) {
+        self.loss_probe = None;
+        if self.state == ReplicationState::Replicate {
+            self.resend_entry = Some(self.next.previous());
+        } else {
+            self.clear_inflight();
+            self.state = ReplicationState::Probe(false);
+        }
+    }
+
+    /// The entry that has already served as a loss probe for the appends up to `sent_after`.
+    pub(crate) fn loss_probe_after(&self, sent_after: Index) -> Option<Index> {
+        self.loss_probe.filter(|probe| probe.sent_after == sent_after).map(|probe| probe.index)
+    }
+
+    /// Sends the entry at `index` behind the appends up to `sent_after`.
+    pub(crate) const fn send_loss_probe(&mut self, index: Index, sent_after: Index) {
+        self.loss_probe = Some(LossProbe { index, sent_after, is_resolved: false });
+        self.resend_entry = Some(index);
     }
 
     /// Whether the follower has acknowledged an append that was sent since the last call, and so is
@@ -479,159 +525,4 @@ impl Progress {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use alloc::vec::Vec;
-
-    const COMMIT: Index = Index(100_000);
-
-    /// A follower that matches up to `matched` and is receiving committed entries.
-    fn straggler(matched: u64) -> Progress {
-        let mut progress = Progress::new(NodeId(2), Index(matched));
-        progress.on_append_acked(Index(matched));
-        progress
-    }
-
-    /// Sends and acknowledges an append of `bytes`, then ends a heartbeat interval in which
-    /// `committed_bytes` bytes were committed.
-    fn run_heartbeat_interval(
-        progress: &mut Progress,
-        bytes: usize,
-        committed_bytes: usize,
-    ) -> usize {
-        let next = progress.next;
-        progress.on_append_sent(next, bytes);
-        progress.on_append_acked(next);
-        progress.adjust_window(COMMIT, committed_bytes);
-        progress.inflight_bytes_limit(COMMIT)
-    }
-
-    #[test]
-    fn repeated_losses_do_not_delay_the_retransmission() {
-        let (mut progress, mut round) = (straggler(10), 0);
-        let mut rounds_until_resent = || {
-            let (lost_index, first_round) = (progress.next, round);
-            progress.on_append_sent(lost_index.next(), 1);
-            while progress.resend_entry.take().is_none() {
-                round += 1;
-                progress.tick(round);
-                progress.acked_round = round;
-            }
-            progress.on_rejected(lost_index, lost_index.previous(), true);
-            progress.on_append_acked(lost_index.next());
-            round - first_round
-        };
-        assert_eq!([(); 8].map(|()| rounds_until_resent()), [2; 8]);
-    }
-
-    #[test]
-    fn follower_needed_for_the_commit_has_the_whole_window() {
-        assert_eq!(straggler(COMMIT.0).inflight_bytes_limit(COMMIT), usize::MAX);
-        assert_eq!(straggler(COMMIT.0 - 1).inflight_bytes_limit(COMMIT), CATCH_UP_BYTES_MIN);
-    }
-
-    #[test]
-    fn straggler_is_sent_more_only_until_it_gains_ground() {
-        let mut progress = straggler(1);
-        for doublings in 1..=3 {
-            assert_eq!(
-                run_heartbeat_interval(
-                    &mut progress,
-                    CATCH_UP_BYTES_PER_HEARTBEAT_MIN,
-                    CATCH_UP_BYTES_PER_HEARTBEAT_MIN
-                ),
-                CATCH_UP_BYTES_MIN << doublings
-            );
-        }
-        for _ in 0..10 {
-            assert_eq!(
-                run_heartbeat_interval(
-                    &mut progress,
-                    2 * CATCH_UP_BYTES_PER_HEARTBEAT_MIN,
-                    CATCH_UP_BYTES_PER_HEARTBEAT_MIN
-                ),
-                CATCH_UP_BYTES_MIN << 3
-            );
-        }
-        // A link with a long round trip, while nothing else is committed.
-        assert_eq!(
-            run_heartbeat_interval(&mut progress, CATCH_UP_BYTES_MIN, 0),
-            CATCH_UP_BYTES_MIN << 4
-        );
-        progress.on_append_acked(COMMIT);
-        progress.adjust_window(COMMIT, 1_000);
-        assert_eq!(progress.window_doublings, 0, "the next catch-up starts from zero");
-    }
-
-    /// However fast the log grows, the limit keeps growing until the window is full.
-    #[test]
-    fn straggler_that_falls_behind_gets_the_full_window() {
-        let mut progress = straggler(1);
-        let limits = (0..20).map(|_| run_heartbeat_interval(&mut progress, 1 << 20, 1 << 30));
-        assert!(limits.last() >= Some(1 << 30));
-    }
-
-    /// With a round trip of many heartbeat intervals, nothing is resent before it completes.
-    #[test]
-    fn append_is_lost_only_when_a_later_heartbeat_is_acknowledged() {
-        let mut progress = straggler(10);
-        progress.on_append_sent(Index(11), 1);
-        for round in 1..=12 {
-            progress.tick(round);
-            assert_eq!(progress.resend_entry, None);
-        }
-        progress.acked_round = 1;
-        progress.tick(13);
-        assert_eq!(progress.resend_entry, Some(Index(11)));
-        assert_eq!((&progress.state, progress.next), (&ReplicationState::Replicate, Index(12)));
-    }
-
-    /// Ten seconds without an acknowledgement, while heartbeats get immediate responses.
-    #[test]
-    fn slow_link_causes_almost_no_retransmission() {
-        let mut progress = straggler(10);
-        (11..=26).for_each(|index| progress.on_append_sent(Index(index), 1 << 20));
-        let mut resent_indexes = Vec::new();
-        for round in 1..=200 {
-            progress.tick(round);
-            resent_indexes.extend(progress.resend_entry.take());
-            progress.acked_round = round;
-        }
-        assert_eq!(progress.next, Index(27));
-        assert!(
-            resent_indexes.len() < 10 && resent_indexes.iter().all(|index| *index == Index(26))
-        );
-    }
-
-    #[test]
-    fn unresponsive_straggler_is_not_sent_more() {
-        let mut progress = straggler(10);
-        for _ in 0..20 {
-            progress.adjust_window(COMMIT, 1 << 30);
-        }
-        assert_eq!(progress.inflight_bytes_limit(COMMIT), CATCH_UP_BYTES_MIN);
-    }
-
-    #[test]
-    fn the_log_is_retained_longer_for_a_follower_that_restores_a_larger_snapshot() {
-        let rounds_retained = |snapshot_bytes| {
-            let mut progress = Progress::new(NodeId(2), COMMIT);
-            progress.offer_snapshot(Box::new(Manifest {
-                id: SnapshotId(1),
-                index: Index(10),
-                epoch: consensus_core::Epoch::of_term(1),
-                members: Default::default(),
-                coming: Vec::new(),
-                size: snapshot_bytes,
-            }));
-            (0..).find(|round| {
-                let is_released = progress.needs_log_after(RECLAIM_AFTER_ROUNDS).is_none();
-                progress.tick(*round);
-                is_released
-            })
-        };
-        assert_eq!(rounds_retained(1 << 20), Some(300));
-        assert_eq!(rounds_retained(1 << 30), Some(17 * 300));
-        assert_eq!(rounds_retained(1 << 40), Some(SNAPSHOT_OFFER_ROUNDS_MAX.into()));
-    }
-}
+mod tests;

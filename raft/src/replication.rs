@@ -256,10 +256,16 @@ impl Raft {
             self.members.voters(),
         );
         let round = leader.reads.next_round();
+        let mut stalled_peers = Vec::new();
         for progress in &mut leader.progress {
-            progress.tick(round);
+            if progress.tick(round) {
+                stalled_peers.push(progress.peer);
+            }
             progress.adjust_window(self.commit, committed_bytes);
         }
+        let last_index = self.log.last();
+        stalled_peers.into_iter().for_each(|peer| self.probe_for_loss(peer, effects));
+        let offers_quiescence = offers_quiescence && self.log.last() == last_index;
         let mut interval = self.config.heartbeat;
         match self.appends_replace_heartbeats(now).filter(|_| !offers_quiescence) {
             // The followers still hear from this node once per interval.
