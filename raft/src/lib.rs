@@ -184,6 +184,16 @@ macro_rules! planted {
     };
 }
 
+/// Whether a test has planted the named `ProgressBug`. Always false elsewhere.
+macro_rules! planted_in_test {
+    ($bug:ident) => {
+        core::cfg_select! {
+            test => crate::progress_bugs::ProgressBug::$bug.is_planted(),
+            _ => false,
+        }
+    };
+}
+
 mod algorithm;
 mod commit;
 mod compat;
@@ -199,6 +209,8 @@ mod node;
 #[cfg(feature = "faults")]
 mod planted_bug;
 mod progress;
+#[cfg(test)]
+mod progress_bugs;
 mod quiescence;
 mod read;
 mod reclaim;

@@ -241,7 +241,7 @@ impl Raft {
     }
 
     pub(crate) fn on_heartbeat_due(&mut self, now: Time, effects: &mut Effects<Self>) {
-        let offers_quiescence = self.offers_quiescence();
+        let offers_quiescence = self.offers_quiescence() && !planted_in_test!(NeverQuiesces);
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -329,6 +329,9 @@ impl Raft {
         let reason = Reason::NotLeader { hint: self.leader };
         for (token, _) in leader.pending_proposals.drain(..) {
             self.reject_request(token, reason.clone(), effects);
+        }
+        if planted_in_test!(DeposedLeaderKeepsReads) {
+            return;
         }
         for token in leader.reads.drain_local_tokens() {
             self.reject_request(Some(token), reason.clone(), effects);

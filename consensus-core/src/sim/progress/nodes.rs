@@ -45,8 +45,16 @@ where
     P: NodeProtocol<Request: Application<P>>,
 {
     let mut rng = Chance::new(seed, purpose::SHAPE);
-    let shape = Shape { quiesces: false, ..Shape::draw(&mut rng, settings, 1)? };
-    let (options, profile) = Profile::draw::<P>(seed, &shape.members, &|_| {})?;
+    let mut shape = Shape { quiesces: false, ..Shape::draw(&mut rng, settings, 1)? };
+    let (mut options, profile) = Profile::draw::<P>(seed, &shape.members, &|_| {})?;
+    // Exception to the rules: a node hears nothing while a message is arriving, so each message of a
+    // leader has to cross its link well within an election timeout.
+    if profile.elects_leader {
+        let messages_per_second = 3_000 / profile.timeout.as_millis().clamp(1, 3_000) as u64;
+        shape.bytes_per_second =
+            shape.bytes_per_second.max(messages_per_second * shape.value_bytes as u64);
+        options = P::within(options, (shape.bytes_per_second / messages_per_second) as usize);
+    }
     let mut cluster = Nodes::<P> {
         options: NodeOptions { seed, ..options.into() },
         nodes: shape.members.iter().map(|_| None).collect(),

@@ -127,11 +127,12 @@ impl Runner<'_> {
             .then(|| format!("group {group} has unfinished work: {statuses:?}"))
     }
 
-    /// **A healthy quorum serves soon.** Each of its nodes completes a lone write or redirects it,
-    /// so a needless rejection fails too.
+    /// **A healthy quorum serves soon.** A lone write is sent to each of its nodes. Unless calls
+    /// belong at an elected leader, the client stays there, so a needless rejection fails too.
     ///
     /// Exception: the quorum of a transaction includes its participants and a fixed coordinator.
     fn check_quorum_serves(&mut self, quorum: &[usize]) -> Result<(), Violation> {
+        self.healthy_nodes = quorum.to_vec();
         for group in 0..self.shape.group_count {
             for &node_index in quorum {
                 let write = self.new_write(1, quorum);
@@ -226,7 +227,7 @@ impl Runner<'_> {
             let is_last_window = self.now >= deadline;
             let Activity { traffic, write_count } = self.measure_idle_window()?;
             // The numbers in heartbeats grow, and leaders of several groups may now share a link.
-            let bytes_max = 2 * heartbeats.traffic.bytes;
+            let bytes_max = (1 + self.shape.group_count) * heartbeats.traffic.bytes;
             if write_count <= 2 * heartbeats.write_count && traffic.bytes <= bytes_max {
                 self.count_check(CLUSTER_RESTS);
                 return Ok(());

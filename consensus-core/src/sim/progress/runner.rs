@@ -27,6 +27,8 @@ pub(super) struct Runner<'a> {
     pub(super) rng: Chance,
     pub(super) now: Time,
     pub(super) open_calls: BTreeMap<u64, Call>,
+    /// The nodes that clients may choose from.
+    pub(super) healthy_nodes: Vec<usize>,
     /// The closed directions of links.
     pub(super) cuts: Vec<(usize, usize)>,
     /// The bytes of the values that may still have to reach some node.
@@ -52,6 +54,7 @@ impl<'a> Runner<'a> {
             rng: Chance::new(seed, purpose::WORKLOAD),
             now: Time::ZERO,
             open_calls: BTreeMap::new(),
+            healthy_nodes: Vec::new(),
             cuts: Vec::new(),
             backlog_bytes: 0,
             outcome: Outcome::default(),
@@ -147,6 +150,11 @@ impl<'a> Runner<'a> {
             call.replica.node_index = match ending {
                 Ending::Rejected(Some(hint)) if is_home && self.is_up(node_index(hint)) => {
                     node_index(hint)
+                }
+                // The leader may keep its quorum through other nodes, out of this node's reach.
+                _ if self.profile.elects_leader && !self.profile.has_shards => {
+                    let next_node = self.rng.pick(&self.healthy_nodes).unwrap_or(home_node);
+                    *call.home_node.insert(next_node)
                 }
                 _ => home_node,
             };
