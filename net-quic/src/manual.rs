@@ -1,5 +1,8 @@
 //! Compiles the Rust samples of the manual as doc tests.
 
+#[doc = include_str!("../../README.md")]
+struct Readme;
+
 #[doc = include_str!("../../docs/guides/clients.md")]
 struct Clients;
 
