@@ -15,7 +15,7 @@ concurrency:
 jobs:
   gate:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 120
     container:
       # The gate installs Debian packages as root. The API listing depends on the compiler's version.
       image: rust:1.95-bookworm
