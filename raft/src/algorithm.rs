@@ -24,34 +24,43 @@ use consensus_core::{
 };
 use core::{ops::RangeInclusive, time::Duration};
 
-/// Cluster-wide options: the fields of [`Config`] that test harnesses vary.
+/// The options of a Raft cluster. The defaults are meant for production.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// See [`Config::election_timeout`].
+    /// How long a follower waits for its leader before it campaigns, drawn from this range. With
+    /// leases, it must be the same on every node. Default: 150–300 ms.
     pub election_timeout: RangeInclusive<Duration>,
-    /// See [`Config::heartbeat`].
+    /// The interval between a leader's heartbeats. Default: 50 ms.
     #[doc(alias = "heartbeat_interval")]
     pub heartbeat: Duration,
-    /// See [`Config::pre_vote`].
+    /// Whether a node asks for pre-votes before it campaigns, so that it does not depose the leader
+    /// when it returns from a partition. Default: on.
     pub pre_vote: bool,
-    /// See [`Config::check_quorum`].
+    /// Whether a leader steps down when it has not heard from a quorum for an election timeout.
+    /// Default: on.
     pub check_quorum: bool,
-    /// See [`Config::lease_percent`].
+    /// Lets the leader serve reads alone for this percentage of the minimum election timeout.
+    /// [`Config::lease_percent`] lists the conditions. Default: `None`, so a quorum confirms each
+    /// read.
     pub lease_percent: Option<u8>,
-    /// See [`Config::parallel_write`].
+    /// Whether a leader sends entries while it writes them to its own disk. Default: on.
     pub parallel_write: bool,
-    /// See [`Config::append_bytes_max`].
+    /// Maximum payload bytes of one append. A larger entry is sent alone. Default: 1 MiB.
     pub append_bytes_max: usize,
-    /// See [`Config::inflight_appends_max`].
+    /// Maximum number of unacknowledged appends per follower; at least 1. Default: 256.
     pub inflight_appends_max: usize,
-    /// See [`Config::keep_bytes`].
+    /// Payload bytes of entries that stay in the log although a snapshot covers them, so that a
+    /// slightly lagging follower needs no snapshot. Default: 64 MiB.
     #[doc(alias = "retained_log_bytes")]
     pub keep_bytes: usize,
-    /// See [`Limits::reads_anywhere`].
+    /// Whether followers serve linearizable reads, after asking the leader for its commit index.
+    /// Default: off, which redirects clients to the leader.
     pub reads_anywhere: bool,
-    /// See [`Limits::snapshot_bytes`].
+    /// The service takes a snapshot after it has applied this many bytes of commands. Default: 0,
+    /// which leaves the interval to the node's own settings.
     pub snapshot_bytes: usize,
-    /// See [`Limits::unrest`].
+    /// For simulations: leadership transfers and membership changes that the service requests on
+    /// its own. Default: none.
     #[doc(alias = "churn")]
     pub unrest: Churn,
     /// A planted bug.
