@@ -4,7 +4,7 @@
 //! [`consensus_node_core::compiled`] does the same for nodes, and explains how.
 
 use crate::replicated::OverShards;
-use consensus_core::{runtime::Runnable, sharded, sim};
+use consensus_core::{Members, NodeId, runtime::Runnable, sharded, sim};
 
 pub use consensus_node_core::compiled::{Starting, is_hosted, start, start_replica};
 
@@ -86,6 +86,25 @@ pub fn simulate_operated_shards(
     (report.outcome, report.operated)
 }
 
+/// As [`simulate_adjusted`], [under pressure](sim::RunOptions::with_pressure). `None` unless the
+/// algorithm has [opted in](consensus_core::Algorithm::draw_for_progress).
+#[doc(hidden)]
+#[inline(never)]
+pub fn simulate_under_pressure<A: Runnable>(
+    seed: u64,
+    settings: &sim::Settings,
+    group_count: Option<u16>,
+    adjust_options: &dyn Fn(&mut A::Options),
+) -> Option<sim::Outcome> {
+    let members = Members::new([1, 2, 3].map(NodeId)).ok()?;
+    A::draw_for_progress(&members, &mut |range| *range.start())?;
+    let mut options = sim::RunOptions::<A>::new(settings).with_adjustment(adjust_options);
+    if let Some(group_count) = group_count {
+        options = options.with_groups(group_count);
+    }
+    Some(sim::simulate(seed, options.with_pressure()).outcome)
+}
+
 /// The instances. Only `xtask` needs them: they would take other programs a minute.
 #[cfg(all(feature = "ready-made", not(test)))]
 mod instances {
@@ -106,6 +125,7 @@ mod instances {
             }
             black_box(simulate::<A> as fn(_, &_) -> _);
             black_box(simulate_operated::<A> as fn(_, &_, _, &dyn Fn(&mut A::Options)) -> _);
+            black_box(simulate_under_pressure::<A> as fn(_, &_, _, &dyn Fn(&mut A::Options)) -> _);
             black_box(simulate_adjusted::<A> as fn(_, &_, _, &dyn Fn(&mut A::Options)) -> _);
         }
     }

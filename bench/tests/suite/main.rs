@@ -12,6 +12,7 @@ mod long_links;
 mod malicious;
 mod moved_items;
 mod partial;
+mod progress;
 mod quiescent_coordinator;
 mod released_api;
 mod replicated;

@@ -54,6 +54,24 @@ pub enum What {
     Fault(String),
 }
 
+impl What {
+    /// Cuts off a text that contains a large payload.
+    pub(super) fn abbreviate(&mut self) {
+        const TEXT_BYTES_MAX: usize = 300;
+        if let Self::Input(text)
+        | Self::Told(text)
+        | Self::Answered(text)
+        | Self::Received { text, .. }
+        | Self::Sent { text, .. }
+        | Self::Held { text, .. }
+        | Self::Wrote { text, .. } = self
+            && text.len() > TEXT_BYTES_MAX
+        {
+            *text = alloc::format!("{}…", &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]);
+        }
+    }
+}
+
 impl fmt::Display for What {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -14,6 +14,9 @@ use std::path::PathBuf;
 /// For raft, multipaxos and shards, each seed has a second run, in which a simulated operator
 /// changes the membership, replaces lost disks, and takes and restores backups.
 ///
+/// Without `--faults` and options, a last run checks progress under pressure: on slow links, with
+/// large values and lasting faults.
+///
 /// Exit status: 0 on success; 1 if a property was violated; 2 for bad arguments.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct SimFlags {

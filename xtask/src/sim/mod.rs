@@ -332,14 +332,37 @@ impl AlgorithmRun<'_> {
                         ready_made::simulate_adjusted::<A>(seed, settings, groups, &adjust_options)
                     }
                 };
-                seeds::merge_operator_run(plain_outcome, || match shards {
-                    Some(shards) => {
-                        Some(ready_made::simulate_operated_shards(seed, settings, shards))
+                let mut operator_stats = None;
+                let outcome =
+                    seeds::merge_run(plain_outcome, "second run, with an operator", || {
+                        let (outcome, stats) = match shards {
+                            Some(shards) => {
+                                ready_made::simulate_operated_shards(seed, settings, shards)
+                            }
+                            None => ready_made::simulate_operated::<A>(
+                                seed,
+                                settings,
+                                groups,
+                                &adjust_options,
+                            )?,
+                        };
+                        operator_stats = Some(stats);
+                        Some(outcome)
+                    });
+                let outcome = seeds::merge_run(outcome, "last run, under pressure", || {
+                    // That run has its own faults, and options such as `backoff=none` give up progress.
+                    if faults.is_some() || !self.options.is_empty() {
+                        return None;
                     }
-                    None => {
-                        ready_made::simulate_operated::<A>(seed, settings, groups, &adjust_options)
-                    }
-                })
+                    let adjust_options = |options: &mut A::Options| set_shards(options, shards);
+                    ready_made::simulate_under_pressure::<A>(
+                        seed,
+                        settings,
+                        groups,
+                        &adjust_options,
+                    )
+                });
+                (outcome, operator_stats)
             },
             |(outcome, operator_stats)| {
                 totals.add_operator_stats(operator_stats);

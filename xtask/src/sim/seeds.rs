@@ -52,34 +52,28 @@ pub(crate) fn run_in_parallel<T: Send>(
     started_at.elapsed()
 }
 
-/// Adds a seed's run with an operator, if it has one, to `plain_outcome`. The result has the trace
-/// of the run that violated a property, or else those of both.
-pub(crate) fn merge_operator_run(
-    mut plain_outcome: Outcome,
-    run_operated: impl FnOnce() -> Option<(Outcome, Operated)>,
-) -> (Outcome, Option<Operated>) {
-    let Some((mut operator_outcome, operator_stats)) =
-        plain_outcome.violation.is_none().then(run_operated).flatten()
-    else {
-        return (plain_outcome, None);
+/// Adds another run of the same seed, if it has one, to `outcome`. The result has the trace of the
+/// run that violated a property, or else those of both, separated by `title`.
+pub(crate) fn merge_run(
+    mut outcome: Outcome,
+    title: &str,
+    run: impl FnOnce() -> Option<Outcome>,
+) -> Outcome {
+    let Some(mut next_outcome) = outcome.violation.is_none().then(run).flatten() else {
+        return outcome;
     };
-    if operator_outcome.violation.is_some() {
-        operator_outcome.add(&plain_outcome);
-        return (operator_outcome, Some(operator_stats));
+    if next_outcome.violation.is_some() {
+        next_outcome.add(&outcome);
+        return next_outcome;
     }
-    plain_outcome.add(&operator_outcome);
-    if !operator_outcome.trace.is_empty() {
-        let (nodes, configuration) = (operator_outcome.nodes, operator_outcome.drawn);
-        plain_outcome.trace.push(TraceEvent {
-            at: Time::ZERO,
-            node: NodeId(0),
-            what: What::Note(format!(
-                "second run, with an operator: {nodes} nodes, {configuration}"
-            )),
-        });
-        plain_outcome.trace.append(&mut operator_outcome.trace);
+    outcome.add(&next_outcome);
+    if !next_outcome.trace.is_empty() {
+        let Outcome { nodes, drawn, .. } = &next_outcome;
+        let what = What::Note(format!("{title}: {nodes} nodes, {drawn}"));
+        outcome.trace.push(TraceEvent { at: Time::ZERO, node: NodeId(0), what });
+        outcome.trace.append(&mut next_outcome.trace);
     }
-    (plain_outcome, Some(operator_stats))
+    outcome
 }
 
 /// Prints every step of a run; on standard error when standard output is reserved for JSON.

@@ -230,7 +230,11 @@ impl Environment {
     }
 
     #[inline(never)]
-    fn append_to_trace(&mut self, node_index: Option<usize>, event: What) {
+    fn append_to_trace(&mut self, node_index: Option<usize>, mut event: What) {
+        // Only runs under pressure limit the bandwidth, and their values would fill gigabytes.
+        if self.network.bandwidth.is_some() {
+            event.abbreviate();
+        }
         let node = node_index.map_or(NodeId(0), |node_index| self.nodes[node_index].id);
         let time = self.now();
         if let Some(trace) = &mut self.trace {

@@ -1,0 +1,63 @@
+//! The four rules of progress, for every kind of cluster and both drivers. `PROGRESS_SEEDS=FIRST..END`
+//! chooses other seeds.
+
+use bench::{
+    ready_made::simulate_under_pressure,
+    replicated::{OverRaft, OverShards},
+};
+use consensus_core::{
+    runtime::Runnable,
+    sim::{Outcome, Settings, simulate_nodes},
+};
+use multipaxos::MultiPaxos;
+use paxos::Paxos;
+use raft::Raft;
+use threephase::ThreePhase;
+use twophase::TwoPhase;
+
+const RULES: [&str; 4] =
+    ["every_call_ends", "quorum_serves_soon", "payload_crosses_once", "idle_cluster_rests"];
+
+fn check_seeds(run: fn(u64, &Settings) -> Outcome) {
+    let seeds = std::env::var("PROGRESS_SEEDS").unwrap_or_else(|_| "0..100".into());
+    let (first_seed, end) = seeds.split_once("..").expect("PROGRESS_SEEDS is FIRST..END");
+    for seed in first_seed.parse().unwrap()..end.parse().unwrap() {
+        let outcome = run(seed, &Settings::default());
+        assert_eq!(outcome.violation, None, "seed {seed}: {}", outcome.drawn);
+        assert!(RULES.iter().all(|rule| outcome.checks[rule] > 0), "seed {seed}");
+    }
+}
+
+fn one_group<A: Runnable>(seed: u64, settings: &Settings) -> Outcome {
+    simulate_under_pressure::<A>(seed, settings, None, &|_| {}).unwrap()
+}
+
+fn three_groups<A: Runnable>(seed: u64, settings: &Settings) -> Outcome {
+    simulate_under_pressure::<A>(seed, settings, Some(3), &|_| {}).unwrap()
+}
+
+macro_rules! progress_tests {
+    ($($name:ident: $run:expr,)+) => {$(
+        #[test]
+        fn $name() {
+            check_seeds($run);
+        }
+    )+};
+}
+
+progress_tests! {
+    paxos_makes_progress: one_group::<Paxos>,
+    paxos_nodes_make_progress: simulate_nodes::<Paxos>,
+    multipaxos_makes_progress: one_group::<MultiPaxos>,
+    multipaxos_nodes_make_progress: simulate_nodes::<MultiPaxos>,
+    raft_makes_progress: one_group::<Raft>,
+    raft_nodes_make_progress: simulate_nodes::<Raft>,
+    twophase_makes_progress: one_group::<TwoPhase>,
+    twophase_nodes_make_progress: simulate_nodes::<TwoPhase>,
+    threephase_makes_progress: one_group::<ThreePhase>,
+    threephase_nodes_make_progress: simulate_nodes::<ThreePhase>,
+    raft_groups_make_progress: three_groups::<Raft>,
+    multipaxos_groups_make_progress: three_groups::<MultiPaxos>,
+    a_replicated_coordinator_makes_progress: one_group::<OverRaft>,
+    shards_make_progress: one_group::<OverShards>,
+}
