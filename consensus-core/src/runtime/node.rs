@@ -432,7 +432,7 @@ impl<A: Algorithm> Running<A> {
     ///
     /// Longer timeouts apply immediately, and shorter ones after ten seconds. If all nodes are
     /// changed within that time, the change causes no election. Shorter timeouts are rejected
-    /// unless `leases` is [`Leases::Off`].
+    /// unless `leases` is [`Leases::Off`]. So is a change of a setting that nodes compare.
     ///
     /// # Errors
     /// [`TimeoutsError`], in which case nothing has changed.

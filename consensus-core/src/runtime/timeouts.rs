@@ -13,7 +13,7 @@
 //!   then.
 
 use crate::{Algorithm, Contract, Members, NodeId, Time, Timeouts};
-use alloc::string::String;
+use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 use tokio::sync::watch;
 
@@ -47,6 +47,13 @@ pub enum TimeoutsError {
         #[doc(alias = "requested_timeout")]
         wanted: Duration,
     },
+    /// With leases, nodes compare this option or a setting that is derived from it. A running node
+    /// keeps announcing its old value, so a node that restarted with the new one would be cut off.
+    #[error(
+        "{0} cannot change while the node runs, because a setting that nodes compare would \
+         change too: with leases, use the two rolling restarts in docs/operating/settings.md"
+    )]
+    ClusterSetting(&'static str),
 }
 
 /// Whether any node of a group may serve reads from a lease, which depends on the timeouts of all
@@ -65,6 +72,8 @@ pub(super) struct TimeoutUpdater {
     node: NodeId,
     initial_members: Members,
     timeouts_tx: Option<watch::Sender<Timeouts>>,
+    /// The settings that the node announces to its peers.
+    cluster_settings: Vec<(&'static str, String)>,
 }
 
 impl TimeoutUpdater {
@@ -84,8 +93,9 @@ impl TimeoutUpdater {
         // In other contracts, timeouts matter for safety: three-phase commit requires them to be
         // equal on all nodes.
         let may_change = A::CONTRACT == Contract::ReplicatedLog;
-        let timeout_updater =
-            Self { node, initial_members, timeouts_tx: timeouts_tx.filter(|_| may_change) };
+        let cluster_settings = A::cluster_settings(options);
+        let timeouts_tx = timeouts_tx.filter(|_| may_change);
+        let timeout_updater = Self { node, initial_members, timeouts_tx, cluster_settings };
         (timeout_updater, configured_timeouts)
     }
 
@@ -109,10 +119,31 @@ impl TimeoutUpdater {
                 });
                 return false;
             }
+            if new_timeouts.value() != current_timeouts.value()
+                && self.changes_cluster_setting::<A>(options, new_timeouts)
+            {
+                result = Err(TimeoutsError::ClusterSetting(current_timeouts.option()));
+                return false;
+            }
             *current_timeouts = new_timeouts;
             true
         });
         result
+    }
+
+    /// Whether a start with `options` and their new `timeouts` would announce other settings: the
+    /// timeout itself, as a value or as a limit, or a lease that is derived from it. Options that the
+    /// caller has left at their defaults say nothing about the next start.
+    fn changes_cluster_setting<A: Algorithm>(
+        &self,
+        options: &A::Options,
+        timeouts: Timeouts,
+    ) -> bool {
+        let defaults = A::cluster_settings(&A::Options::default());
+        self.cluster_settings.iter().any(|(name, _)| name.starts_with(timeouts.option()))
+            || A::cluster_settings(options).iter().any(|setting| {
+                !self.cluster_settings.contains(setting) && !defaults.contains(setting)
+            })
     }
 
     /// Subscribes to the most recently set timeouts. `None` if they cannot be changed.

@@ -11,7 +11,8 @@ impl<A: Runnable> RunningNode<A> {
     ///
     /// Longer timeouts apply immediately and shorter ones after ten seconds, so changing all nodes
     /// within that time causes no election. A leader that serves lease reads relies on the timeouts
-    /// of all other nodes, so shorter ones are rejected unless `leases` is [`Leases::Off`].
+    /// of all other nodes, so shorter ones are rejected unless `leases` is [`Leases::Off`]. So is
+    /// a change of a setting that nodes compare: Raft's timeout with leases, or a Multi-Paxos lease.
     ///
     /// # Errors
     /// [`TimeoutsError`]. Nothing is changed in that case.

@@ -5,7 +5,7 @@ use crate::{
     cluster::{WAIT_LIMIT, in_virtual_time, until},
     groups::hosts::{Hosts, INITIAL_MEMBERS, Sum, add, open_session},
 };
-use consensus_core::{GroupId, NodeId, service::replicated_log::Limits};
+use consensus_core::{GroupId, NodeId, runtime::Leases, service::replicated_log::Limits};
 use multipaxos::MultiPaxos;
 use net_quic::{
     Counter, Role,
@@ -241,5 +241,51 @@ fn a_permanent_setting_cannot_change_even_on_all_nodes() {
             nodes.restart(id, &options_with("keep_bytes", "1KiB")).await;
         }
         nodes.commit_and_wait_for(&[1, 2, 3]).await;
+    });
+}
+
+/// Returns whether the running nodes accept the timeouts of `new`. If so, restarts each with `new`.
+async fn change_timeouts_and_restart<A: LogProtocol>(old: A::Options, new: A::Options) -> bool {
+    let mut nodes = Nodes::<A>::new();
+    for id in 1..=3 {
+        nodes.restart(id, &old).await;
+        nodes.replicas[&id].set_timeouts(&old, Leases::Possible).unwrap();
+    }
+    nodes.commit_and_wait_for(&[1, 2, 3]).await;
+    if nodes.replicas.values().all(|node| node.set_timeouts(&new, Leases::Possible).is_err()) {
+        return false;
+    }
+    for id in 1..=3 {
+        nodes.restart(id, &new).await;
+        nodes.commit_and_wait_for(&[1, 2, 3]).await;
+    }
+    true
+}
+
+#[test]
+fn timeouts_that_running_nodes_accept_survive_a_rolling_restart() {
+    in_virtual_time(async {
+        let timeouts = [500, 800].map(Duration::from_millis);
+        for lease_percent in [None, Some(0), Some(50)] {
+            let options = raft::Options { lease_percent, ..Default::default() };
+            let [old, new] = timeouts.map(|timeout| options.clone().with_election_timeout(timeout));
+            assert_eq!(
+                change_timeouts_and_restart::<Raft>(old, new).await,
+                lease_percent.is_none()
+            );
+        }
+        for lease in [None, Some(Duration::from_millis(400))] {
+            let [old, new] = timeouts.map(|timeout| {
+                multipaxos::Options { lease, ..Default::default() }.with_election_timeout(timeout)
+            });
+            assert!(change_timeouts_and_restart::<MultiPaxos>(old, new).await);
+        }
+        // This option derives the lease from the heartbeat interval.
+        let [old, new] = timeouts.map(|timeout| {
+            let mut options = multipaxos::Options::default().with_election_timeout(timeout);
+            options.set("reads", "lease").unwrap();
+            options
+        });
+        assert!(!change_timeouts_and_restart::<MultiPaxos>(old, new).await);
     });
 }
