@@ -18,7 +18,7 @@ use crate::{
     },
 };
 use consensus_core::{
-    Boot, DiskId, GroupId, Lsn, codec, platform,
+    Boot, DiskId, GroupId, Lsn, NodeId, codec, platform,
     runtime::{NodeError, SharedReports},
     storage::{
         Completion, DiskFailure,
@@ -97,6 +97,17 @@ fn read_contacts(files: &dyn FileSystem, dir: &Path, boot: Boot) -> Contacts {
 pub fn check_not_old_copy(dir: &Path) -> Result<(), StartError> {
     check_marker(&RealFileSystem, dir)?;
     LINEAGE_FILE.read::<StoredRecord>(&RealFileSystem, dir).map(drop)
+}
+
+/// The lineages that the stopped `node` has stored in `dir`, including its own. Empty if the file is
+/// missing or damaged.
+pub(crate) fn stored_lineages(dir: &Path, node: NodeId) -> BTreeMap<PeerDisk, Lineage> {
+    match LINEAGE_FILE.read(&RealFileSystem, dir) {
+        Ok(Some(StoredRecord::Lineages { disk, own, peers })) => {
+            peers.into_iter().chain([((node, disk), own)]).collect()
+        }
+        Ok(None) | Err(_) => BTreeMap::new(),
+    }
 }
 
 /// Checks that the record of the starts, if any, is intact.
@@ -344,7 +355,6 @@ impl<C> Drop for CountingCompletion<C> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use consensus_core::NodeId;
 
     #[test]
     fn a_file_of_version_1_is_read() {

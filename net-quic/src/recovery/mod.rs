@@ -27,6 +27,7 @@ mod compat;
 mod create;
 mod existing;
 mod host_survivor;
+mod old_copies;
 mod registers;
 mod seed;
 mod stopped_node;
@@ -42,6 +43,7 @@ pub use compat::{
 pub use create::{RecoveryOptions, Source, create_cluster};
 pub use existing::bootstrap_with;
 pub use host_survivor::HostSurvivor;
+pub use old_copies::find_old_copies;
 pub use registers::RegisterSurvivors;
 pub use survivor::Survivor;
 
@@ -151,8 +153,9 @@ pub enum RecoveryError {
     /// writes. Nor can it undo or even detect it, because a checkpoint discards the previous values
     /// and the list of participants.
     #[error(
-        "{} belongs to a node with shards, and may hold only a part of a transaction: start a \
-         majority of the old nodes, or restore a backup",
+        "{} belongs to a node with shards, and may hold only a part of a transaction: restore a \
+         backup. Nothing else helps, unless a majority of the nodes can start on their newest \
+         directories",
         .0.display()
     )]
     Shards(PathBuf),

@@ -1,7 +1,7 @@
 //! Reads the surviving nodes of a register protocol, and merges their values.
 
 use super::{
-    RecoveryError,
+    RecoveryError, find_old_copies,
     seed::SeedData,
     stopped_node::{StoppedNode, read_bootstrap_record},
 };
@@ -41,6 +41,7 @@ impl RegisterSurvivors {
     /// cluster; they matter only if no directory records the quorum sizes, as before release 0.1.3.
     ///
     /// A damaged log contributes its values up to the damage, but does not count towards the quorum.
+    /// Neither does an [old copy](find_old_copies).
     ///
     /// # Errors
     /// If a node is still running, does not run `A`, or belongs to another cluster.
@@ -54,6 +55,7 @@ impl RegisterSurvivors {
         let first_log = &nodes.first().ok_or(RecoveryError::NoGroups)?.0.log;
         let (mut acceptors, mut intact_nodes, mut warnings) =
             (Vec::new(), BTreeSet::new(), Vec::new());
+        let old_copies = find_old_copies(dirs);
         for (node, bootstrap_record) in &nodes {
             let log = &node.log;
             if log.cluster != first_log.cluster {
@@ -63,7 +65,8 @@ impl RegisterSurvivors {
                 ]));
             }
             acceptors.push(read_acceptor::<A>(node, bootstrap_record)?);
-            if let Some(reason) = possible_loss_reason(node, &nodes) {
+            let evidence = old_copies.get(&log.dir).cloned();
+            if let Some(reason) = evidence.or_else(|| possible_loss_reason(node, &nodes)) {
                 let dir = log.dir.display();
                 warnings.push(format!("{dir} does not count towards the quorum: {reason}"));
             } else {

@@ -1,6 +1,6 @@
 //! A server on an old copy of its data directory.
 
-use super::cluster::{Cluster, TestDir};
+use super::cluster::{Cluster, TestDir, free_addresses, join_addresses};
 use std::{fs, process::Command};
 
 #[test]
@@ -29,4 +29,44 @@ fn a_node_on_an_old_copy_stays_stopped_until_it_rejoins() {
     cluster.start_node(2, program);
     cluster.rejoin_node(3);
     cluster.wait_for_log(3, "votes again");
+}
+
+#[test]
+fn a_cluster_is_recovered_from_snapshots_of_different_ages() {
+    for (algorithm, group_count) in [("paxos", 1), ("multipaxos", 1), ("raft", 1), ("raft", 2)] {
+        let directory = TestDir::new(&format!("snapshots-{algorithm}-{group_count}"));
+        let mut cluster = match group_count {
+            1 => Cluster::bootstrap(&directory, algorithm),
+            _ => Cluster::bootstrap_groups(&directory, group_count),
+        };
+        let write =
+            |value| directory.expect_exit(0, &["kv", "key", value, "--config", "old/node-1.toml"]);
+        write("first");
+        // Without node 3, every write needs both other nodes.
+        cluster.kill_node(3);
+        write("second");
+        cluster.kill_node(2);
+        let copy_status =
+            Command::new("cp").args(["-a", "data-2", "copy"]).current_dir(&cluster.dir).status();
+        assert!(copy_status.unwrap().success());
+        cluster.start_node(2, crate::program().as_ref());
+        write("third");
+        cluster.stop_node(1);
+        cluster.kill_all();
+
+        let output = directory.expect_exit(0, &["recover", "old/data-1", "old/data-2"]);
+        assert!(!output.contains("old copy"), "{output}");
+        let survivor_args = ["recover", "old/data-1", "old/copy"];
+        let output = directory.expect_exit(0, &survivor_args);
+        assert!(output.contains("old/data-1 has seen a later state of node 2"), "{output}");
+        assert!(output.contains("LOST") && !output.contains("start them instead"), "{output}");
+        let addresses = free_addresses(1);
+        let address_list = join_addresses(&addresses);
+        let args = [&survivor_args[..], &["--into", "new", "--at", &address_list]].concat();
+        assert!(directory.expect_exit(2, &args).contains("--accept-loss"));
+        directory.expect_exit(0, &[&args[..], &["--accept-loss"]].concat());
+        let _new_cluster = Cluster::start(directory.0.join("new"), addresses);
+        let value = directory.expect_exit(0, &["kv", "key", "--config", "new/node-1.toml"]);
+        assert!(value.contains("third"), "{value}");
+    }
 }

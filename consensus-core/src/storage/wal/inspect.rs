@@ -109,6 +109,19 @@ pub fn whose(dir: &Path) -> Result<(Identity, DiskId), OpenError> {
     Ok((Identity { cluster, node }, disk))
 }
 
+/// The last LSN of every group that has ever written to the log in `dir`, as
+/// [`Opened::groups`](super::Opened::groups) would report it. Modifies nothing and takes no lock.
+///
+/// # Errors
+/// If the log could not be opened.
+pub fn last_lsns(dir: &Path) -> Result<BTreeMap<GroupId, Lsn>, OpenError> {
+    let files = Files(&RealFileSystem);
+    let file_names = list_files(files, dir)?;
+    let stored_identity = read_identity(files, dir, &file_names, None)?;
+    let log = recover(files, dir, &file_names, stored_identity, &mut |_| {})?;
+    Ok(log.ledger.last_lsns().clone())
+}
+
 /// Reads and verifies the log in `dir`. Modifies nothing and takes no lock, so the newest write
 /// group may appear torn if the log is being written.
 ///

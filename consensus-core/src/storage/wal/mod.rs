@@ -120,7 +120,9 @@ mod writer;
 #[doc(inline)]
 pub use crate::file_system::{FileSystem, LogFile, RealFileSystem};
 pub use error::{Damage, FormatError, OpenError};
-pub use inspect::{FlawReport, Inspection, Range, SegmentReport, inspect, inspect_on, whose};
+pub use inspect::{
+    FlawReport, Inspection, Range, SegmentReport, inspect, inspect_on, last_lsns, whose,
+};
 pub use open::{LOST_AND_FOUND, Opened, Report, format, format_on};
 pub use places::{RecordPlace, places, places_on};
 pub use read::{

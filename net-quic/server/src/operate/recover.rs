@@ -26,7 +26,7 @@ use net_quic::{
 };
 use paxos::Paxos;
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs,
     io::ErrorKind,
     iter,
@@ -119,6 +119,7 @@ impl Visitor for RecoverVisitor<'_> {
             }
             Some(scan) => scan.map(Survivors::Single),
         };
+        let old_copies = recovery::find_old_copies(dirs);
         drop(activity);
         // If no directory names a protocol, another one may be able to decode these records.
         if matches!(scan, Err(RecoveryError::Records { .. })) && self.stored_algorithm.is_none() {
@@ -127,7 +128,7 @@ impl Visitor for RecoverVisitor<'_> {
         let create_result = scan.map_err(unreadable_directory_error).and_then(|scan| match scan {
             Survivors::Single(scan) => {
                 report_damage(&scan, flags.destination.is_some())?;
-                report_survivors(&scan.survivors)?;
+                report_survivors(&scan.survivors, &old_copies)?;
                 create_if_requested::<A>(
                     flags,
                     addresses,
@@ -138,7 +139,7 @@ impl Visitor for RecoverVisitor<'_> {
             Survivors::Hosts(scan) => create_if_requested::<A>(
                 flags,
                 addresses,
-                scan.report()?,
+                scan.report(&old_copies)?,
                 Source::Hosts(&scan.hosts),
             ),
         });
@@ -291,7 +292,7 @@ fn report_damage(scan: &SurvivorScan, will_create: bool) -> anyhow::Result<()> {
 }
 
 /// Prints the entries that survive and those that may be lost.
-fn report_survivors(survivors: &[Survivor]) -> anyhow::Result<()> {
+fn report_survivors(survivors: &[Survivor], old_copies: &OldCopies) -> anyhow::Result<()> {
     if let Some(foreign_survivor) =
         survivors.iter().find(|survivor| survivor.cluster() != survivors[0].cluster())
     {
@@ -316,17 +317,35 @@ fn report_survivors(survivors: &[Survivor]) -> anyhow::Result<()> {
          nothing here can tell how many",
         best_survivor.last()
     );
-    let directories = survivors.iter();
-    let directories = directories.map(|survivor| (survivor.node(), survivor.is_damaged()));
-    if let Some(advice) = restart_advice(directories) {
-        crate::output::showln!("{advice}");
-    }
+    report_restart(
+        survivors.iter().map(|survivor| (survivor.dir(), survivor.node(), survivor.is_damaged())),
+        old_copies,
+    );
     Ok(())
 }
 
+/// The evidence against each directory that is an old copy.
+pub(super) type OldCopies = BTreeMap<PathBuf, String>;
+
+/// Prints the old copies, and whether the other directories may be started instead. `directories`
+/// gives each directory's path and node, and whether it is corrupt.
+pub(super) fn report_restart<'a>(
+    directories: impl Iterator<Item = (&'a Path, NodeId, bool)>,
+    old_copies: &OldCopies,
+) {
+    for (dir, evidence) in old_copies {
+        crate::output::showln!("{}: {evidence}", dir.display());
+    }
+    let directories = directories
+        .map(|(dir, node, is_damaged)| (node, is_damaged || old_copies.contains_key(dir)));
+    if let Some(advice) = restart_advice(directories) {
+        crate::output::showln!("{advice}");
+    }
+}
+
 /// The advice to restart the nodes instead, if that may work. `directories` gives each directory's node
-/// and whether it is corrupt.
-pub(super) fn restart_advice(directories: impl Iterator<Item = (NodeId, bool)>) -> Option<String> {
+/// and whether it is corrupt or an old copy.
+fn restart_advice(directories: impl Iterator<Item = (NodeId, bool)>) -> Option<String> {
     let (damaged_dirs, intact_dirs): (Vec<_>, Vec<_>) =
         directories.partition(|(_, is_damaged)| *is_damaged);
     // Count distinct nodes: one may have a second directory that `--rejoin` moved aside.
@@ -335,7 +354,8 @@ pub(super) fn restart_advice(directories: impl Iterator<Item = (NodeId, bool)>) 
         true => "these",
         false => "the undamaged",
     };
-    // The advice is conditional, because a removed node's directory and an old copy are intact too.
+    // The advice is conditional, because a removed node's directory and an unwitnessed copy look
+    // intact too.
     (intact_nodes.len() > 1).then(|| {
         format!(
             "if {subject} {} nodes are a majority of the current members, and these are their latest \

@@ -1,6 +1,6 @@
 //! The part of `consensus-node recover` for nodes with several groups.
 
-use super::recover::{is_corruption, restart_advice};
+use super::recover::{OldCopies, is_corruption, report_restart};
 use crate::{
     exit_status::{one_line, refused},
     node::{config::group_ids, filter_rejoin_advice, read_group_count},
@@ -66,7 +66,7 @@ impl HostScan {
     ///
     /// # Errors
     /// A refusal if some group has no survivor.
-    pub(super) fn report(&self) -> anyhow::Result<Vec<GroupId>> {
+    pub(super) fn report(&self, old_copies: &OldCopies) -> anyhow::Result<Vec<GroupId>> {
         for line in &self.damage_lines {
             // Rejoining is impossible without a quorum.
             showln!("{}", filter_rejoin_advice(line.clone(), false));
@@ -95,11 +95,9 @@ impl HostScan {
             "LOST: every later entry{unknown_groups_clause}. The nodes that are missing may have \
              acknowledged some without these, and nothing here can tell how many"
         );
-        let hosts = self.hosts.iter();
-        let hosts = hosts.map(|host| (host.node(), !host.damage().is_empty()));
-        if let Some(advice) = restart_advice(hosts) {
-            showln!("{advice}");
-        }
+        let directories =
+            self.hosts.iter().map(|host| (host.dir(), host.node(), !host.damage().is_empty()));
+        report_restart(directories, old_copies);
         Ok(groups)
     }
 }

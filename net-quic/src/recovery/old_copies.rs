@@ -1,0 +1,85 @@
+//! Applies the [lineage rule](crate::transport::lineage) to the directories of stopped nodes.
+
+use crate::{
+    node::{StartError, check_not_old_copy, stored_lineages},
+    transport::lineage::{Lineage, Relation, Start, witness::PeerDisk},
+};
+use consensus_core::{
+    Boot,
+    runtime::NodeError,
+    storage::{DiskFailure, wal},
+};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+/// Finds the data directories among `dirs` that a peer has stopped as old copies, or that one of
+/// `dirs` proves to be old. Returns the evidence for each. Reads all logs, and blocks meanwhile.
+///
+/// A directory that is not listed may still be old, or damaged.
+#[must_use]
+pub fn find_old_copies(dirs: &[PathBuf]) -> BTreeMap<PathBuf, String> {
+    let directories: Vec<_> = dirs.iter().filter_map(|dir| Directory::read(dir)).collect();
+    directories
+        .iter()
+        .filter_map(|directory| {
+            Some((directory.path.to_owned(), directory.evidence(&directories)?))
+        })
+        .collect()
+}
+
+struct Directory<'a> {
+    path: &'a Path,
+    disk: PeerDisk,
+    lineages: BTreeMap<PeerDisk, Lineage>,
+    /// The lineage that a node would claim if it started here. `None` if the log is damaged.
+    next_lineage: Option<Lineage>,
+}
+
+impl<'a> Directory<'a> {
+    fn read(path: &'a Path) -> Option<Self> {
+        let log = wal::inspect(path).ok()?;
+        let disk = (log.node, log.disk);
+        let lineages = stored_lineages(path, log.node);
+        let next_lineage = wal::last_lsns(path).ok().map(|last_lsns| {
+            let position = last_lsns.values().map(|lsn| lsn.0).sum();
+            let start = Start { boot: Boot(log.boot.0.saturating_add(1)), nonce: 0, position };
+            lineages.get(&disk).map_or(Lineage::new(start), |own| own.followed_by(start))
+        });
+        Some(Self { path, disk, lineages, next_lineage })
+    }
+
+    fn is_rejected_by(&self, witness: &Self) -> bool {
+        self.next_lineage.as_ref().zip(witness.lineages.get(&self.disk)).is_some_and(
+            |(claimed, witnessed)| {
+                matches!(claimed.relation_to(witnessed), Relation::Copy(_) | Relation::Superseded)
+            },
+        )
+    }
+
+    fn evidence(&self, directories: &[Self]) -> Option<String> {
+        let mut witnesses = directories.iter().filter(|witness| self.is_rejected_by(witness));
+        let is_mutual = |witness: &&Self| witness.path != self.path && witness.is_rejected_by(self);
+        if let Some(witness) = witnesses.clone().find(is_mutual) {
+            return Some(format!(
+                "it and {} each take the other for an old copy. If two copies of the cluster have \
+                 run, pass only the directories of the one that served the clients",
+                witness.path.display()
+            ));
+        }
+        if let Some(witness) = witnesses.next() {
+            return Some(format!(
+                "it is an old copy: {} has seen a later state of node {}",
+                witness.path.display(),
+                self.disk.0
+            ));
+        }
+        match check_not_old_copy(self.path) {
+            Err(StartError::Node(NodeError::Disk(DiskFailure::OldCopy { evidence, .. }))) => {
+                Some(format!("it is an old copy: {evidence}"))
+            }
+            _ => None,
+        }
+    }
+}
