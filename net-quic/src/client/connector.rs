@@ -233,7 +233,9 @@ impl Connector {
         node: NodeId,
         known_node: &KnownNode,
     ) -> Result<Arc<ClientConnection>, String> {
+        known_node.set_resolving(true);
         let addresses = self.host_names.resolve_for_client(&known_node.hosts()?).await?;
+        known_node.set_resolving(false);
         self.update_link_addresses();
         let server_name = dns_name(self.hello.cluster, node);
         let first_connection = race::first_success(addresses, async |address| {

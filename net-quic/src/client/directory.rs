@@ -133,6 +133,8 @@ pub(crate) struct KnownNode {
 /// Backoff state for failed attempts since the last successful connection.
 #[derive(Debug, Default)]
 struct ConnectBackoff {
+    /// Whether the attempt in flight waits for a name server.
+    is_resolving: bool,
     /// The last attempt's error.
     last_error: Option<String>,
     /// Whether that failure has yet to trigger a backoff.
@@ -212,8 +214,18 @@ impl KnownNode {
 
     /// Explains why there is no connection, based on the last failed attempt.
     pub(crate) fn unreachable_reason(&self) -> String {
-        let reason = lock(&self.backoff).last_error.clone();
-        reason.unwrap_or_else(|| "no connection in time".into())
+        let backoff = lock(&self.backoff);
+        match &backoff.last_error {
+            Some(error) => error.clone(),
+            None if backoff.is_resolving => {
+                "its host name is not resolved: the name server has not answered yet".into()
+            }
+            None => "no connection in time".into(),
+        }
+    }
+
+    pub(crate) fn set_resolving(&self, is_resolving: bool) {
+        lock(&self.backoff).is_resolving = is_resolving;
     }
 
     /// If the last attempt failed, delays the next one for all callers, with exponential backoff.

@@ -5,7 +5,7 @@ use crate::{
     status::{MemberStatus, NodeStatus},
 };
 use consensus_core::{DiskId, GroupId, Index, NodeId};
-use futures_util::future::join_all;
+use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -103,6 +103,15 @@ fn node_if_left_out(status: &NodeStatus) -> Option<NodeId> {
     status.is_left_out().then_some(NodeId(status.node))
 }
 
+/// Whether `status` is that of a leader whose group has none of `nodes`. A client's configuration
+/// keeps listing the initial members after their removal.
+fn leads_without(status: &NodeStatus, nodes: &[NodeId]) -> bool {
+    status.leader() == Some(NodeId(status.node))
+        && status.members().is_some_and(|members| {
+            members.settled && members.all().all(|member| !nodes.contains(&NodeId(member.node)))
+        })
+}
+
 impl Client {
     /// The newest membership that any node reports for each of `groups`.
     ///
@@ -187,8 +196,13 @@ impl Survey {
         for _ in 0..2 {
             let (mut statuses, mut unresponsive_nodes) = (Vec::new(), Vec::new());
             // Concurrently, because each node that is down takes a full timeout.
-            let responses = join_all(pending_nodes.iter().map(|node| fetch_status(*node))).await;
-            for (node, response) in pending_nodes.into_iter().zip(responses) {
+            let request = |node| fetch_status(node).map(move |response| (node, response));
+            let mut requests: FuturesUnordered<_> =
+                pending_nodes.iter().copied().map(request).collect();
+            while !statuses.iter().any(|status| leads_without(status, &pending_nodes))
+                && let Some((node, response)) = requests.next().await
+            {
+                pending_nodes.retain(|pending_node| *pending_node != node);
                 match response {
                     Ok(status) => statuses.push(status),
                     // The node is running but has no replica of this group.
@@ -197,6 +211,8 @@ impl Survey {
                 }
             }
             pending_nodes = unresponsive_nodes;
+            // The result must not depend on the order of the responses.
+            statuses.sort_by_key(|status| status.node);
             newest_membership = Membership::newest(&statuses);
             if newest_membership.is_some() {
                 break;
@@ -247,6 +263,20 @@ mod tests {
         assert!(
             membership.members.contains_key(&NodeId(3)) && membership.left_out.contains(&NodeId(3))
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_survey_waits_for_members_but_not_for_removed_nodes() {
+        let started_at = Instant::now();
+        let fetch_status = |node: NodeId| async move {
+            sleep(Duration::from_secs(node.0.into())).await;
+            let members =
+                json!({ "index": 7, "settled": true, "voters": [{ "node": 1 }, { "node": 2 }] });
+            Ok(replica_status(&json!({ "node": node.0, "leader": 1, "members": members })))
+        };
+        let nodes = (1..=3).map(NodeId).collect();
+        assert!(Survey::default().query_each(nodes, fetch_status).await.is_some());
+        assert_eq!(started_at.elapsed().as_secs(), 2);
     }
 
     /// Otherwise no node could be added to a cluster with a one-second round trip.

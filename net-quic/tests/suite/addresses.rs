@@ -278,6 +278,8 @@ async fn a_client_waits_for_a_slow_name_server() {
     let client = Client::connect_to(hosts, &identity, Limits::default(), None).unwrap();
     client.set_resolver(Arc::new(SlowResolver(node_1.address)));
     tokio::time::pause();
+    let error = client.inspect(NodeId(1), Duration::from_secs(1)).await.unwrap_err();
+    assert!(error.to_string().contains("the name server has not answered"), "{error}");
     client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap();
 }
 

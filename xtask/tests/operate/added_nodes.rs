@@ -88,6 +88,19 @@ fn clients_find_an_added_node_at_its_new_address() {
     directory.expect_exit(0, &[&["kv", "greeting", "hello"], &CONFIG_ARGS[..]].concat());
 }
 
+#[test]
+fn commands_reach_the_members_after_the_first_listed_node_is_removed() {
+    let directory = TestDir::new("first-removed");
+    let mut cluster = Cluster::bootstrap(&directory, "raft");
+    let run = |args: &[&str]| directory.expect_exit(0, &[args, &CONFIG_ARGS[..]].concat());
+    run(&["members", "--remove", "1"]);
+    cluster.stop_node(1);
+    run(&["kv", "key", "value"]);
+    assert!(run(&["backup", "backup"]).contains("nodes 2, 3"));
+    assert!(run(&["checksum"]).contains("all replicas agree"));
+    assert!(!run(&["inspect"]).contains("problem"));
+}
+
 /// The removed member's entry must stay in every configuration file.
 #[test]
 fn initial_member_moves_to_the_address_of_a_removed_member() {

@@ -91,8 +91,14 @@ impl Rejoin {
         let data_dir = self.spawn_io(Self::check_files).await.map_err(refused)?;
         let mut options = ChangeOptions::default().with_groups(groups.iter().copied());
         options.progress = progress;
-        let replacement =
-            DiskReplacement::prepare(&client, node, &options).await.map_err(refused)?;
+        let replacement = match DiskReplacement::prepare(&client, node, &options).await {
+            Ok(replacement) => replacement,
+            Err(error) => {
+                let cause = crate::operate::diagnose_unreachable(&client).await;
+                let cause = cause.map(|cause| format!("; {cause}")).unwrap_or_default();
+                return Err(refusal(format!("{error}{cause}")));
+            }
+        };
         if self.intact_disk.as_ref().is_some_and(|intact_disk| replacement.is_admitted(intact_disk))
         {
             tracing::warn!(

@@ -1,6 +1,6 @@
 //! `consensus-node backup` and `consensus-node restore`.
 
-use super::{layout, reach, restore_shards};
+use super::{layout, membership::diagnose_unreachable, reach, restore_shards};
 use crate::{
     exit_status::{DONE, FAILED, INTERRUPTED, refusal, refused},
     flags::{BackupFlags, Nodes, RestoreFlags},
@@ -76,6 +76,11 @@ pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
                 (!has_several_groups).then(GroupId::default)
             }
         };
+        // The nodes of a configuration file all have the same groups, but those of a service may not.
+        let client = match (group.or(options.required_groups.first().copied()), flags.node) {
+            (Some(group), None) => reach::without_removed(client, &nodes, group).await?,
+            _ => client,
+        };
         let Some(group) = group else {
             let result = client.backup_groups(&flags.file, &options);
             show_groups(&result.await.map_err(|error| match error {
@@ -99,6 +104,11 @@ pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
             Err(BackupError::HasShards) => {
                 let result = client.backup_shards(&flags.file, &options).await;
                 show_shards(&result.map_err(refused)?);
+            }
+            Err(error @ BackupError::NoLeader) => {
+                return Err(diagnose_unreachable(&client)
+                    .await
+                    .map_or_else(|| refused(error), refusal));
             }
             result => show_backup(&result.map_err(refused)?),
         }

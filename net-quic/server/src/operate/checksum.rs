@@ -16,10 +16,11 @@ pub(crate) fn checksum(flags: &ChecksumFlags) -> anyhow::Result<u8> {
     reach::run(async {
         let client = reach::client_to(&flags.nodes)?;
         let config = flags.nodes.config.as_deref();
-        let client = client.group(match config.map(Config::read).transpose()? {
+        let group = match config.map(Config::read).transpose()? {
             Some(config) => reach::select_group(&config, flags.group)?,
             None => reach::service_group(&client, flags.group).await?,
-        });
+        };
+        let client = reach::without_removed(client, &flags.nodes, group).await?.group(group);
         let activity = Activity::begin("checksum", "the replicas are reading their states");
         let report = client.compare_checksums(flags.timeout).await;
         drop(activity);

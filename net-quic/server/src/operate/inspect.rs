@@ -1,7 +1,7 @@
 //! `consensus-node inspect`: shows every node of a running cluster.
 
 use super::{
-    membership::{FullStatus, request_full_statuses, request_status},
+    membership::{FullStatus, request_full_status, request_status},
     reach,
 };
 use crate::{
@@ -12,11 +12,17 @@ use comfy_table::{Table, presets};
 use consensus_core::{GroupId, NodeId};
 use net_quic::{CallError, Client, HostAddress, membership::Membership, status::NodeStatus};
 use serde_json::{Map, Value};
-use std::{collections::BTreeMap, time::Duration};
-use tokio::task::JoinSet;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+use tokio::{task::JoinSet, time::timeout};
 
 /// The age of a pending write at which a node stops being ready.
 const DISK_HANGS_AFTER_SECONDS: u64 = 5;
+
+/// How much later than the other nodes a removed node may respond, to be reported as still running.
+const REMOVED_NODE_WAIT: Duration = Duration::from_millis(500);
 
 /// The table's cell for a value that a node does not report.
 const NOT_REPORTED: &str = "-";
@@ -28,24 +34,8 @@ type Responses = BTreeMap<NodeId, Result<FullStatus, CallError>>;
 /// # Errors
 /// A refusal if no node responds.
 pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
-    let (statuses, members) = reach::run(async {
-        let client = reach::client_to(&flags.nodes)?;
-        let mut statuses = request_full_statuses(&client, client.nodes()).await;
-        // The file lists only the initial members. Learn of later ones from the nodes that
-        // responded.
-        let mut added_nodes = Vec::new();
-        for (node, address) in fetch_members(&client, &statuses).await.addresses {
-            if let Some(address) = address
-                && !statuses.contains_key(&node)
-            {
-                client.set_host(node, address);
-                added_nodes.push(node);
-            }
-        }
-        statuses.extend(request_full_statuses(&client, added_nodes).await);
-        let members = fetch_members(&client, &statuses).await;
-        Ok((statuses, members))
-    })?;
+    let (statuses, members) =
+        reach::run(async { Ok(survey(&reach::client_to(&flags.nodes)?).await) })?;
     let leaderless_message = leaderless_problem(typed_statuses(&statuses));
     let (mut json_statuses, mut response_count, mut is_healthy) =
         (Map::new(), 0, leaderless_message.is_none());
@@ -94,6 +84,40 @@ pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
         crate::output::showln!("{table}");
     }
     Ok(if is_healthy { DONE } else { FAILED })
+}
+
+/// Asks all nodes concurrently, until every member has responded or timed out.
+async fn survey(client: &Client) -> (Responses, Members) {
+    let request = |node| {
+        let client = client.clone();
+        async move { (node, request_full_status(&client, node).await) }
+    };
+    let mut asked_nodes: BTreeSet<_> = client.nodes().collect();
+    let mut requests: JoinSet<_> = asked_nodes.iter().copied().map(request).collect();
+    let mut statuses = Responses::new();
+    loop {
+        let mut response = requests.join_next().await;
+        while let Some(result) = response {
+            statuses.extend(result.ok());
+            response = timeout(REMOVED_NODE_WAIT, requests.join_next()).await.ok().flatten();
+        }
+        let members = fetch_members(client, &statuses).await;
+        // The file lists only the initial members. Learn of later ones from the nodes that responded.
+        for (node, address) in &members.addresses {
+            if let Some(address) = address
+                && asked_nodes.insert(*node)
+            {
+                client.set_host(*node, address.clone());
+                requests.spawn(request(*node));
+            }
+        }
+        // Without a leader, the nodes that have responded may have missed a change.
+        let has_leaders = leaderless_problem(typed_statuses(&statuses)).is_none();
+        let is_done = |node: &NodeId| statuses.contains_key(node) || members.excludes(*node);
+        if requests.is_empty() || has_leaders && asked_nodes.iter().all(is_done) {
+            return (statuses, members);
+        }
+    }
 }
 
 fn typed_statuses(responses: &Responses) -> impl Iterator<Item = &NodeStatus> {

@@ -1,6 +1,7 @@
 //! Asks nodes for their status.
 
 use consensus_core::NodeId;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use net_quic::{CallError, Client, status::NodeStatus};
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -35,23 +36,38 @@ pub(super) async fn request_statuses(
     request_concurrently(nodes, fetch_status).await
 }
 
-/// Like [`request_statuses`], for a command that passes the JSON on to the operator.
-pub(super) async fn request_full_statuses(
+/// Like [`request_status`], for a command that passes the JSON on to the operator.
+pub(super) async fn request_full_status(
     client: &Client,
-    nodes: impl IntoIterator<Item = NodeId>,
-) -> BTreeMap<NodeId, Result<FullStatus, CallError>> {
+    node: NodeId,
+) -> Result<FullStatus, CallError> {
     let parse = |text: String| {
         let json: Value = serde_json::from_str(&text)?;
         NodeStatus::deserialize(&json).map(|typed| FullStatus { typed, json })
     };
-    let fetch_status = |node| {
-        let client = client.clone();
-        async move {
-            parse(client.inspect(node, STATUS_TIMEOUT).await?)
-                .map_err(|error| CallError::Denied(format!("cannot parse the status: {error}")))
+    parse(client.inspect(node, STATUS_TIMEOUT).await?)
+        .map_err(|error| CallError::Denied(format!("cannot parse the status: {error}")))
+}
+
+/// The status of the node that responds first, if any does.
+pub(super) async fn request_first_status(client: &Client) -> Option<NodeStatus> {
+    let mut requests: FuturesUnordered<_> =
+        client.nodes().map(|node| request_status(client, node)).collect();
+    loop {
+        if let Ok(status) = requests.next().await? {
+            return Some(status);
         }
-    };
-    request_concurrently(nodes, fetch_status).await
+    }
+}
+
+/// Why no node can be reached. `None` if one can.
+pub(crate) async fn diagnose_unreachable(client: &Client) -> Option<String> {
+    let responses: Vec<_> = request_statuses(client, client.nodes()).await.into_values().collect();
+    (!responses.iter().any(is_running)).then(|| missing_leader_reason(&responses))
+}
+
+const fn is_running(response: &StatusResult) -> bool {
+    matches!(response, Ok(_) | Err(CallError::Denied(_)))
 }
 
 /// Asks all nodes concurrently. Sequentially, each node that is down would add a full timeout.
@@ -76,8 +92,6 @@ pub(super) async fn diagnose_missing_leader(group_client: &Client) -> String {
 }
 
 fn missing_leader_reason(responses: &[StatusResult]) -> String {
-    let is_running =
-        |response: &StatusResult| matches!(response, Ok(_) | Err(CallError::Denied(_)));
     let mut statuses = responses.iter().flatten();
     let reason = match () {
         () if !responses.iter().any(is_running) => "no node answers",

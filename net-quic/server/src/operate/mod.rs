@@ -23,6 +23,7 @@ pub(crate) use inspect::inspect;
 pub(crate) use kv::kv;
 pub(crate) use layout::init;
 pub(crate) use members::members;
+pub(crate) use membership::diagnose_unreachable;
 pub use newcomer::add as add_member;
 pub(crate) use reach::run;
 pub(crate) use recover::recover;

@@ -135,12 +135,14 @@ pub(super) async fn fetch_memberships(
     client: &Client,
     groups: &[GroupId],
 ) -> anyhow::Result<Vec<Membership>> {
-    client.memberships(groups).await.map_err(|group| {
-        refusal(format!(
-            "no node shows the members of group {}: is the cluster up, and does it run raft or multipaxos?",
-            group.0
-        ))
-    })
+    let group = match client.memberships(groups).await {
+        Ok(memberships) => return Ok(memberships),
+        Err(group) => group.0,
+    };
+    let reason = super::membership::diagnose_unreachable(client).await;
+    let reason =
+        reason.as_deref().unwrap_or("is the cluster up, and does it run raft or multipaxos?");
+    Err(refusal(format!("no node shows the members of group {group}: {reason}")))
 }
 
 /// The members whose address is `host`. For an initial member the configuration file takes
