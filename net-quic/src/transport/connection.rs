@@ -38,12 +38,16 @@ pub(crate) async fn run(
     is_dialer: bool,
 ) {
     let node = established.hello.node;
-    // Before attaching, which fails if the peer has already rejected this node's disk.
-    let growth = &shared.bootstrap.growth;
-    growth.observe(GroupId(0), established.hello.claim().standing.listed_at());
     let peer = shared.get_or_create_peer(node);
     let attach_future = async {
-        let peer_position = lineage::run(shared, &connection, &peer, &mut established).await?;
+        let lineage_result = lineage::run(shared, &connection, &peer, &mut established).await;
+        // A member that a copy of the cluster has added proves nothing about this group. But a peer
+        // that rejects this node's disk may close the connection before its verdict arrives.
+        if lineage_result.is_ok() || CloseReason::is_from_peer(&connection, Counter::OtherDisk) {
+            let listed_at = established.hello.claim().standing.listed_at();
+            shared.bootstrap.growth.observe(GroupId(0), listed_at);
+        }
+        let peer_position = lineage_result?;
         let queue_epochs = attach(shared, &connection, &peer, &established, is_dialer).await?;
         Ok::<_, CloseReason>((queue_epochs, peer_position))
     };

@@ -29,7 +29,8 @@ pub(crate) enum NotServingReason {
     #[error(
         "a peer has joined this group by a membership change that this node's log lacks. If this \
          node does not catch up, it has lost its disk and started a second, empty group: stop it \
-         and let it rejoin (`--rejoin`)"
+         and let it rejoin (`--rejoin`). If that peer belongs to a copy of the cluster, see \
+         docs/operating/old-copy.md"
     )]
     Outgrown,
     #[error(

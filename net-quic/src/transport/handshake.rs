@@ -6,7 +6,7 @@ use crate::transport::frame::{FrameError, FrameReader};
 use crate::transport::hello::{ClaimDetails, ClaimKind, Hello, newest_common_version};
 use crate::transport::stats::{Counter, Stats};
 use consensus_core::NodeId;
-use quinn::{Connection, ReadError, SendStream, VarInt};
+use quinn::{Connection, ConnectionError, ReadError, SendStream, VarInt};
 use rustls::pki_types::CertificateDer;
 use std::{fmt, time::Duration};
 use tokio::time::timeout;
@@ -32,8 +32,17 @@ impl CloseReason {
 
     /// Closes the connection with this reason.
     pub(crate) fn close_connection(&self, connection: &Connection) {
-        let code = VarInt::from_u32(self.counter as u32 + 1);
-        connection.close(code, self.reason.as_bytes());
+        connection.close(Self::code(self.counter), self.reason.as_bytes());
+    }
+
+    /// Whether the peer has closed `connection` for a reason with this `counter`.
+    pub(crate) fn is_from_peer(connection: &Connection, counter: Counter) -> bool {
+        matches!(connection.close_reason(), Some(ConnectionError::ApplicationClosed(close))
+            if close.error_code == Self::code(counter))
+    }
+
+    const fn code(counter: Counter) -> VarInt {
+        VarInt::from_u32(counter as u32 + 1)
     }
 }
 
@@ -180,7 +189,7 @@ async fn with_deadline<T>(
     timeout(deadline, hello_exchange).await.unwrap_or_else(|_| Err(timeout_error()))
 }
 
-fn connection_lost(error: quinn::ConnectionError) -> CloseReason {
+fn connection_lost(error: ConnectionError) -> CloseReason {
     CloseReason::new(Counter::PeersLost, error.to_string())
 }
 
@@ -268,7 +277,7 @@ mod tests {
     /// Several tasks notice a lost connection, and any of them may report it first.
     #[test]
     fn a_stream_whose_connection_is_lost_reports_the_cause() {
-        let read_error = ReadError::ConnectionLost(quinn::ConnectionError::TimedOut);
+        let read_error = ReadError::ConnectionLost(ConnectionError::TimedOut);
         assert_eq!(CloseReason::from(FrameError::Lost(read_error)).reason, "timed out");
     }
 

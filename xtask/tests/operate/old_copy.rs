@@ -70,3 +70,34 @@ fn a_cluster_is_recovered_from_snapshots_of_different_ages() {
         assert!(value.contains("third"), "{value}");
     }
 }
+
+#[test]
+fn a_node_that_was_added_in_a_restore_drill_does_not_keep_the_real_cluster_from_serving() {
+    let directory = TestDir::new("grown-drill");
+    let mut cluster = Cluster::bootstrap(&directory, "raft");
+    let run = |args: &[&str]| {
+        directory.expect_exit(0, &[args, &["--config", "old/node-1.toml"]].concat())
+    };
+    let program = crate::program().as_ref();
+    let restart_after = |cluster: &mut Cluster, script: &str| {
+        cluster.kill_all();
+        let status = Command::new("sh").args(["-ec", script]).current_dir(&cluster.dir).status();
+        assert!(status.unwrap().success());
+        (1..=3).for_each(|node| cluster.start_node(node, program));
+    };
+    run(&["kv", "key", "first"]);
+    restart_after(&mut cluster, "mkdir real; cp -a data-? real");
+    run(&["kv", "key", "drill"]);
+    cluster.add_node(&directory, 4);
+    // A checksum needs every node to be connected to the leader.
+    run(&["members", "--lead", "4"]);
+    run(&["checksum"]);
+    cluster.stop_node(4);
+    restart_after(&mut cluster, "rm -r data-[123]; mv real/* .");
+    run(&["checksum"]);
+    cluster.start_node(4, program);
+    for node in 1..=3 {
+        cluster.wait_for_log(node, "node 4 takes this node for an old copy");
+    }
+    run(&["kv", "key", "second"]);
+}
