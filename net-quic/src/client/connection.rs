@@ -1,9 +1,12 @@
 //! A client's connection to one node, shared by all callers.
 
+use crate::client::call_table::{CallResult, CallTable, NO_CALL, Routing, not_sent};
+use crate::client::connector::Connector;
 use crate::client::directory::Directory;
-use crate::client::liveness::Monitor;
+use crate::client::liveness::{Monitor, Prober};
+use crate::client::watcher::Watcher;
 use crate::error::CallError;
-use crate::transport::call::{ClientRequest, ClientResponse};
+use crate::transport::call::{ClientRequest, ClientResponse, GROUPS_SINCE};
 use crate::transport::close;
 use crate::transport::config::Limits;
 use crate::transport::deadline;
@@ -12,25 +15,21 @@ use crate::transport::handshake::{CloseReason, EstablishedConnection};
 use crate::transport::responses::ResponseAssembler;
 use crate::transport::send_queue::{PushResult, SendQueue};
 use crate::transport::stats::Counter;
-use consensus_core::{
-    GroupId, NodeId, Wire,
-    service::{Answer, Refusal},
-    sorted::SortedMap,
-};
+use consensus_core::{GroupId, NodeId, Wire, sorted::SortedMap};
 use quinn::Connection;
 use std::{
-    collections::BTreeMap,
-    pin::Pin,
+    future::poll_fn,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
-    task::{Context, Poll, ready},
+    task::{Context, Poll, Waker},
     time::Duration,
 };
 use tokio::{
-    sync::{Notify, oneshot},
-    time::{Instant, sleep, sleep_until},
+    sync::Notify,
+    task::yield_now,
+    time::{Instant, sleep, sleep_until, timeout_at},
 };
 
 /// With this many calls in flight, the connection's task batches the writes instead of each caller
@@ -41,23 +40,27 @@ const BATCH_WRITES_MIN_CALLS: usize = 8;
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a replaced connection checks whether its last calls have finished.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Calls are rejected as busy while more than this many bytes are unsent. Otherwise a node that
-/// stops reading would fill the client's memory with abandoned calls. Far above the backlog to a
-/// healthy node.
-const UNSENT_BYTES_MAX: usize = 256 << 20;
+/// Requests go to the stream in batches of about this size, after which they cannot be taken back.
+const BATCH_BYTES: usize = 64 << 10;
 /// Minimum interval between leader queries to one node about the same group.
 const LEADER_QUERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A connection and its pending calls.
 #[derive(Debug)]
 pub(crate) struct ClientConnection {
-    node: NodeId,
+    pub(super) node: NodeId,
     connection: Connection,
+    calls: Mutex<CallTable>,
+    /// Set under the lock of `calls`, so that no call is added after the last ones were ended.
+    is_lost: AtomicBool,
+    /// The batch that is being written. Later requests wait in `calls`.
     queue: SendQueue,
+    /// While set, only the connection's task writes. Changed under the lock of `calls`.
+    is_task_writing: AtomicBool,
+    write_wakeup: Notify,
     frame_bytes_max: usize,
     /// The negotiated wire version.
     version: u8,
-    next_request_id: AtomicU64,
     /// After this time the connection takes no new calls.
     retire_at: Instant,
     /// Signaled if another connection replaces this one before `retire_at`.
@@ -70,8 +73,6 @@ pub(crate) struct ClientConnection {
     pub(super) liveness: Monitor,
     /// When the node was last asked to report each group's leader.
     last_leader_queries: Mutex<SortedMap<GroupId, Instant>>,
-    /// Pending calls by request ID. `None` once the connection is lost.
-    pending_calls: Mutex<Option<BTreeMap<u64, oneshot::Sender<ClientResponse>>>>,
 }
 
 /// Guard that closes the connection when its task exits, including on runtime shutdown.
@@ -80,35 +81,22 @@ struct CloseGuard(Arc<ClientConnection>);
 impl Drop for CloseGuard {
     fn drop(&mut self) {
         self.0.connection.close(close::CLOSED, b"line ended");
-        // Dropping the senders fails every pending call with a disconnect error.
-        self.0.pending_calls().take();
+        let node = self.0.node;
+        let mut calls = self.0.calls();
+        self.0.is_lost.store(true, Relaxed);
+        calls.abandon(node, |_| Some(CallError::Disconnected(node)));
     }
 }
 
-/// The future response to a call. Dropping it unregisters the call.
-pub(crate) struct PendingResponse<'a> {
+/// Guard that frees the slot of a call if its caller cancels it.
+struct CancelGuard<'a> {
     connection: &'a ClientConnection,
     id: u64,
-    receiver: oneshot::Receiver<ClientResponse>,
 }
 
-impl Future for PendingResponse<'_> {
-    type Output = Result<ClientResponse, CallError>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let receive_result = ready!(Pin::new(&mut self.receiver).poll(context));
-        Poll::Ready(receive_result.map_err(|_| CallError::Disconnected(self.connection.node)))
-    }
-}
-
-impl Drop for PendingResponse<'_> {
+impl Drop for CancelGuard<'_> {
     fn drop(&mut self) {
-        // Whoever ended the call has taken its sender out of the table.
-        if !self.receiver.is_terminated()
-            && let Some(pending_calls) = &mut *self.connection.pending_calls()
-        {
-            pending_calls.remove(&self.id);
-        }
+        let _ = self.connection.calls().remove(self.id);
     }
 }
 
@@ -120,18 +108,20 @@ impl ClientConnection {
         connection: Connection,
         established: EstablishedConnection,
         limits: &Limits,
-        directory: Arc<Directory>,
+        connector: Arc<Connector>,
     ) -> Arc<Self> {
         let EstablishedConnection { send, frames, hello, version, .. } = established;
         let client_connection = Arc::new(Self {
             node,
             connection,
-            // Unbounded, so that an accepted call is never dropped. Calls above `UNSENT_BYTES_MAX` are
-            // rejected instead.
+            calls: Mutex::default(),
+            is_lost: AtomicBool::new(false),
+            // Without a limit, the queue never drops a request.
             queue: SendQueue::new(usize::MAX),
+            is_task_writing: AtomicBool::new(false),
+            write_wakeup: Notify::new(),
             frame_bytes_max: hello.frame_bytes_max as usize,
             version,
-            next_request_id: AtomicU64::new(1),
             retire_at: deadline::from_now(limits.connection_age),
             replaced: Notify::new(),
             is_used: AtomicBool::new(false),
@@ -139,46 +129,40 @@ impl ClientConnection {
             last_response_us: AtomicU64::new(0),
             liveness: Monitor::new(),
             last_leader_queries: Mutex::default(),
-            pending_calls: Mutex::new(Some(BTreeMap::new())),
         });
-        let epoch = client_connection.queue.attach(send);
+        client_connection.queue.attach(send);
+        let Limits { receive_window, send_window, .. } = *limits;
+        client_connection.fit_send_window(send_window);
         let close_guard = CloseGuard(Arc::clone(&client_connection));
-        let receive_window = limits.receive_window;
         tokio::spawn(async move {
             let CloseGuard(this) = &close_guard;
-            let has_calls = || this.pending_calls().as_ref().is_some_and(|calls| !calls.is_empty());
+            let prober = Prober::new(&this.liveness, &this.connection, receive_window);
             tokio::select! {
-                () = this.queue.drain(epoch) => {}
-                close_reason = this.dispatch_responses(frames, &directory) => {
-                    tracing::debug!(node = %this.node, why = %close_reason.reason, "connection lost");
+                // Deliver the responses that have arrived before anything ends their calls.
+                biased;
+                close_reason = this.dispatch_responses(frames, &connector.directory) => {
+                    tracing::debug!(%node, why = %close_reason.reason, "connection lost");
                 }
                 _ = this.connection.closed() => {}
+                () = this.write_requests(send_window) => {}
+                () = Watcher::new(this, &connector).run(prober) => {
+                    tracing::debug!(%node, "closing the connection to withdraw an abandoned write");
+                }
                 () = this.wait_unused() => {}
                 () = this.wait_retired() => {}
-                never = this.liveness.run(&this.connection, receive_window, has_calls) => match never {},
             }
+            drop(close_guard);
+            connector.directory.changed.notify_waiters();
         });
         client_connection
     }
 
-    fn pending_calls(
-        &self,
-    ) -> std::sync::MutexGuard<'_, Option<BTreeMap<u64, oneshot::Sender<ClientResponse>>>> {
-        self.pending_calls.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn is_pending(&self, id: u64) -> bool {
-        let pending_calls = &*self.pending_calls();
-        pending_calls.as_ref().is_some_and(|calls| calls.contains_key(&id))
+    pub(super) fn calls(&self) -> MutexGuard<'_, CallTable> {
+        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn is_open(&self) -> bool {
-        self.pending_calls().is_some() && Instant::now() < self.retire_at
-    }
-
-    /// Completes when the connection closes.
-    pub(crate) async fn wait_closed(&self) {
-        self.connection.closed().await;
+        !self.is_lost.load(Relaxed) && Instant::now() < self.retire_at
     }
 
     /// Closes this connection after its last call. The directory no longer hands it out.
@@ -230,79 +214,141 @@ impl ClientConnection {
         last_response_us > 0 && Duration::from_micros(last_response_us) >= threshold
     }
 
-    /// Rate-limits leader queries from callers that are waiting on another node. Each response is
-    /// the node's full status, and one query is enough: the node then pushes leader changes until
-    /// its replica stops.
-    pub(crate) fn may_query_leader(&self, group: GroupId) -> bool {
+    fn can_address(&self, group: GroupId) -> bool {
+        group == GroupId::default() || self.version >= GROUPS_SINCE
+    }
+
+    /// Prompts the node to push the leaders of `groups`; except for group 0, it does so only after a
+    /// request names the group. This also detects a dead connection, because a restarted process
+    /// resets connections that it does not know. The queries are rate-limited, because each response
+    /// is the node's full status.
+    pub(super) fn query_leaders(&self, groups: &[GroupId], now: Instant) {
         let mut last_queries =
             self.last_leader_queries.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = Instant::now();
-        let last_query_at = last_queries.get(&group);
-        let is_due = last_query_at.is_none_or(|last_query_at| {
-            now.duration_since(*last_query_at) >= LEADER_QUERY_INTERVAL
-        });
-        if is_due {
-            last_queries.insert(group, now);
-        }
-        is_due
-    }
-
-    /// Sends a request, or completes it locally as busy if the backlog is too large.
-    ///
-    /// # Errors
-    /// If the request was definitely not sent.
-    pub(crate) fn send(
-        &self,
-        build_request: impl FnOnce(u64) -> ClientRequest,
-    ) -> Result<PendingResponse<'_>, CallError> {
-        self.is_used.store(true, Relaxed);
-        self.send_in_background(build_request)
-    }
-
-    /// Like `send`, but does not mark the connection as used.
-    ///
-    /// # Errors
-    /// If the request was definitely not sent.
-    pub(crate) fn send_in_background(
-        &self,
-        build_request: impl FnOnce(u64) -> ClientRequest,
-    ) -> Result<PendingResponse<'_>, CallError> {
-        let id = self.next_request_id.fetch_add(1, Relaxed);
-        let (sender, receiver) = oneshot::channel();
-        let pending_response = PendingResponse { connection: self, id, receiver };
-        if self.queue.unsent_bytes() > UNSENT_BYTES_MAX {
-            let busy = Answer::Refused(Refusal::Busy);
-            let _ = sender.send(ClientResponse::from_answer(id, busy));
-            return Ok(pending_response);
-        }
-        let connection_lost =
-            || CallError::Unreachable { node: self.node, reason: "the connection was lost".into() };
-        let calls_in_flight = match &mut *self.pending_calls() {
-            Some(pending_calls) => {
-                pending_calls.insert(id, sender);
-                pending_calls.len()
+        for &group in groups {
+            let is_due =
+                last_queries.get(&group).is_none_or(|last| now >= *last + LEADER_QUERY_INTERVAL);
+            if is_due && self.can_address(group) {
+                last_queries.insert(group, now);
+                self.push(&ClientRequest::Inspect { id: NO_CALL }.for_group(group));
+                self.write_wakeup.notify_one();
             }
-            None => return Err(connection_lost()),
-        };
-        if calls_in_flight == 1 {
+        }
+    }
+
+    /// Sends a request once the stream has room, and waits for the response. With `routing`, the
+    /// connection's [`Watcher`] ends the call early if another node should serve it.
+    pub(super) async fn call(
+        &self,
+        group: GroupId,
+        build_request: impl FnOnce(u64) -> ClientRequest,
+        deadline: Instant,
+        routing: Option<Routing>,
+    ) -> CallResult {
+        if !self.can_address(group) {
+            let reason = format!("node {} runs a release that supports only one group", self.node);
+            return Err(CallError::Denied(reason));
+        }
+        let id = self.start_call(|id| build_request(id).for_group(group), deadline, routing)?;
+        let cancel_guard = CancelGuard { connection: self, id };
+        let response = poll_fn(|context| self.calls().poll(id, context.waker()));
+        let result = timeout_at(deadline, response).await;
+        std::mem::forget(cancel_guard);
+        result.unwrap_or_else(|_| self.calls().remove(id))
+    }
+
+    fn start_call(
+        &self,
+        build_request: impl FnOnce(u64) -> ClientRequest,
+        deadline: Instant,
+        routing: Option<Routing>,
+    ) -> Result<u64, CallError> {
+        let mut calls = self.calls();
+        if self.is_lost.load(Relaxed) {
+            return Err(not_sent(self.node));
+        }
+        let id = calls.insert(build_request, deadline, routing);
+        if calls.call_count() == 1 {
+            self.is_used.store(true, Relaxed);
             self.liveness.resume();
         }
-        let request = build_request(id);
-        let max_frame_bytes = self.frame_bytes_max;
-        match self.queue.push(max_frame_bytes, |out, splices| request.encode_spliced(out, splices))
-        {
-            PushResult::Queued { .. } => {}
-            PushResult::Closed => return Err(connection_lost()),
-            PushResult::Oversize(size) => {
-                return Err(CallError::TooLarge { size, limit: max_frame_bytes });
+        if self.is_task_writing.load(Relaxed) {
+            return Ok(id);
+        }
+        if calls.call_count() < BATCH_WRITES_MIN_CALLS {
+            self.fill_batch(&mut calls);
+            if self.queue.poll_flush(&mut Context::from_waker(Waker::noop())) == Poll::Ready(true) {
+                return Ok(id);
             }
         }
-        if calls_in_flight < BATCH_WRITES_MIN_CALLS {
-            self.queue.flush();
-        } else {
-            self.queue.flush_deferred();
+        self.is_task_writing.store(true, Relaxed);
+        self.write_wakeup.notify_one();
+        Ok(id)
+    }
+
+    fn push(&self, request: &ClientRequest) -> PushResult {
+        self.queue.push(self.frame_bytes_max, |out, splices| request.encode_spliced(out, splices))
+    }
+
+    /// Moves the oldest unsent requests to the queue. Returns whether there were any.
+    fn fill_batch(&self, calls: &mut CallTable) -> bool {
+        let now = Instant::now();
+        let mut batch_bytes = 0;
+        while batch_bytes < BATCH_BYTES
+            && let Some((id, request)) = calls.next_request(now)
+        {
+            match self.push(&request) {
+                PushResult::Queued { bytes, .. } => batch_bytes += bytes,
+                PushResult::Closed => calls.complete(id, Err(not_sent(self.node))),
+                PushResult::Oversize(size) => {
+                    calls.complete(
+                        id,
+                        Err(CallError::TooLarge { size, limit: self.frame_bytes_max }),
+                    );
+                }
+            }
         }
-        Ok(pending_response)
+        batch_bytes > 0
+    }
+
+    /// Lets QUIC buffer only what it can send in about two round trips, which leaves its congestion
+    /// window room to double. On a slow link, a fixed buffer would hold many seconds of expired calls.
+    fn fit_send_window(&self, bytes_max: u64) {
+        let congestion_window = self.connection.stats().path.cwnd;
+        self.connection.set_send_window(bytes_max.min(2 * congestion_window + BATCH_BYTES as u64));
+    }
+
+    /// Writes the requests that callers have left to this task, until the stream is gone.
+    async fn write_requests(&self, send_window_max: u64) {
+        let mut flush = |context: &mut Context<'_>| {
+            let progress = self.queue.poll_flush(context);
+            if progress.is_pending() {
+                // Quinn wakes this task if the window grows.
+                self.fit_send_window(send_window_max);
+            }
+            progress
+        };
+        loop {
+            self.write_wakeup.notified().await;
+            // Tokio runs the most recently woken task first. Yield, so that other ready callers can
+            // add their requests to this batch.
+            yield_now().await;
+            {
+                // Leader queries wake this task too. A caller's write would replace its waker.
+                let _calls = self.calls();
+                self.is_task_writing.store(true, Relaxed);
+            }
+            loop {
+                if !poll_fn(&mut flush).await {
+                    return;
+                }
+                let mut calls = self.calls();
+                if !self.fill_batch(&mut calls) {
+                    self.is_task_writing.store(false, Relaxed);
+                    break;
+                }
+            }
+        }
     }
 
     /// Dispatches responses to their callers until the connection is lost.
@@ -322,14 +368,17 @@ impl ClientConnection {
                     let response = match response.map_err(decode_failure)? {
                         ClientResponse::Group { view } => {
                             directory.apply_view(view);
+                            directory.changed.notify_waiters();
                             continue;
                         }
                         ClientResponse::Leads { group, epoch, leader } => {
                             directory.leader(group).record_leader(epoch, leader);
+                            directory.changed.notify_waiters();
                             continue;
                         }
                         ClientResponse::Part { id, left: remaining_bytes, bytes } => {
-                            if !self.is_pending(id) {
+                            if !self.calls().is_waiting(id) {
+                                self.calls().on_late_response(id);
                                 assembler.forget(id);
                                 continue;
                             }
@@ -343,13 +392,7 @@ impl ClientConnection {
                         }
                         complete_response => complete_response,
                     };
-                    let pending_calls = &mut *self.pending_calls();
-                    let caller =
-                        pending_calls.as_mut().and_then(|calls| calls.remove(&response.id()));
-                    if let Some(caller) = caller {
-                        // The caller may have stopped waiting.
-                        let _ = caller.send(response);
-                    }
+                    self.calls().complete(response.id(), Ok(response));
                 }
                 if !frames.fill().await? {
                     return Err(CloseReason::new(Counter::PeersLost, "the node ended the stream"));

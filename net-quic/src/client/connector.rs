@@ -16,7 +16,7 @@ use crate::{
     transport::{close, handshake, quic, race, socket},
 };
 use consensus_core::{Boot, DiskId, NodeId};
-use futures_util::future::select_ok;
+use futures_util::{FutureExt as _, future::select_ok};
 use quinn::ConnectionError;
 use quinn_proto::TransportErrorCode;
 use rand::RngExt as _;
@@ -212,7 +212,10 @@ impl Connector {
                 known_node.wait_for_backoff().await;
                 let connect_result = connector.try_connect(node, &known_node).await;
                 match &connect_result {
-                    Ok(connection) => known_node.on_connected(connection, &result_tx),
+                    Ok(connection) => {
+                        known_node.on_connected(connection, &result_tx);
+                        connector.directory.changed.notify_waiters();
+                    }
                     Err(error) => known_node.on_connect_failed(error),
                 }
                 result_tx.send_replace(Some(connect_result));
@@ -228,8 +231,16 @@ impl Connector {
         result.map_err(unreachable_error)
     }
 
+    /// Returns the connection to a node, or starts to connect without waiting for the result.
+    pub(super) fn connect_in_background(
+        self: &Arc<Self>,
+        node: NodeId,
+    ) -> Option<Arc<ClientConnection>> {
+        self.connect(node, Instant::now()).now_or_never()?.ok()
+    }
+
     async fn try_connect(
-        &self,
+        self: &Arc<Self>,
         node: NodeId,
         known_node: &KnownNode,
     ) -> Result<Arc<ClientConnection>, String> {
@@ -254,8 +265,7 @@ impl Connector {
             connection.close(close::CLOSED, close_reason.reason.as_bytes());
             close_message.unwrap_or(close_reason.reason)
         })?;
-        let directory = Arc::clone(&self.directory);
-        Ok(ClientConnection::start(node, connection, established, &self.limits, directory))
+        Ok(ClientConnection::start(node, connection, established, &self.limits, Arc::clone(self)))
     }
 
     /// Connects to one address, retrying with exponential backoff while the node rejects new

@@ -2,6 +2,7 @@
 //! and the leader of each group.
 
 use crate::client::connection::ClientConnection;
+use crate::client::route::ResendPolicy;
 use crate::transport::group_view::GroupView;
 use crate::transport::host_address::{AddressError, HostAddress};
 use consensus_core::{Epoch, GroupId, Index, NodeId, sorted::SortedMap};
@@ -14,7 +15,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    sync::watch,
+    sync::{Notify, watch},
     time::{Instant, sleep_until},
 };
 
@@ -26,6 +27,8 @@ pub(crate) struct Directory {
     leaders: Mutex<SortedMap<GroupId, Arc<LeaderTracker>>>,
     /// The reporting node's epoch and the log index of the newest known membership.
     membership_version: Mutex<(Epoch, Index)>,
+    /// Signaled when a node reports a leader, and when a connection is established or lost.
+    pub(super) changed: Notify,
 }
 
 /// The client's view of one group's leader.
@@ -98,6 +101,20 @@ impl LeaderTracker {
     /// The newest reported leader.
     pub(crate) fn node(&self) -> Option<NodeId> {
         self.leadership.borrow().1
+    }
+
+    /// The newest reported leader and its epoch, if it has an epoch and is not `node`.
+    pub(super) fn other_leader(&self, node: NodeId) -> Option<(Epoch, NodeId)> {
+        let (epoch, leader) = *self.leadership.borrow();
+        leader.filter(|leader| *leader != node && epoch > Epoch::ZERO).map(|leader| (epoch, leader))
+    }
+
+    /// Whether all other nodes would redirect a call to `node`, so that leaving it gains nothing.
+    ///
+    /// Two kinds of leaders have no epoch. A fixed coordinator serves alone, and its calls are never
+    /// resent. The nodes of shards name a leader too, but all of them serve.
+    pub(super) fn is_only_server(&self, node: NodeId, policy: ResendPolicy) -> bool {
+        self.node() == Some(node) && (self.has_epoch() || policy == ResendPolicy::Never)
     }
 
     /// Waits until a node other than `node` leads in an epoch after `known_epoch`.
@@ -301,6 +318,10 @@ impl Directory {
 
     pub(crate) fn node(&self, node: NodeId) -> Option<Arc<KnownNode>> {
         self.nodes().get(&node).cloned()
+    }
+
+    pub(super) fn connection(&self, node: NodeId) -> Option<Arc<ClientConnection>> {
+        self.nodes().get(&node)?.connection()
     }
 
     fn get_or_insert_node(&self, node: NodeId) -> Arc<KnownNode> {

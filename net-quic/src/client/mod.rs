@@ -1,5 +1,6 @@
 //! The client, which multiplexes concurrent calls over one connection per node.
 
+mod call_table;
 pub(crate) mod connection;
 pub(crate) mod connector;
 pub(crate) mod directory;
@@ -9,16 +10,16 @@ mod route;
 pub(crate) mod session;
 pub(crate) mod session_pool;
 mod setup;
-mod silence;
 pub(crate) mod transactions;
 #[cfg(feature = "typed")]
 pub(crate) mod typed;
+mod watcher;
 
 use crate::client::connection::ClientConnection;
 use crate::client::connector::Connector;
 use crate::client::directory::{Directory, LeaderTracker};
 use crate::error::CallError;
-use crate::transport::call::{self, BACKUPS_SINCE, ClientRequest, ClientResponse, GROUPS_SINCE};
+use crate::transport::call::{BACKUPS_SINCE, ClientRequest, ClientResponse};
 use crate::transport::deadline;
 use bytes::Bytes;
 use consensus_core::{
@@ -29,7 +30,6 @@ use consensus_core::{
 use nearest::NearestNode;
 use route::{LeaderRequest, ResendPolicy};
 use std::{sync::Arc, time::Duration};
-use tokio::time::timeout_at;
 
 /// A client of a cluster. Cheap to clone; all clones share one connection per node.
 ///
@@ -132,28 +132,6 @@ impl Client {
         self.directory().preferred(&self.leader)
     }
 
-    /// Addresses a request to this client's group.
-    ///
-    /// # Errors
-    /// If the node's release does not support groups.
-    fn address_to_group(
-        &self,
-        connection: &ClientConnection,
-        node: NodeId,
-        build_request: impl FnOnce(u64) -> ClientRequest,
-    ) -> Result<impl FnOnce(u64) -> ClientRequest, CallError> {
-        let group = self.group;
-        let is_default_group = group == GroupId::default();
-        if !is_default_group && connection.version() < GROUPS_SINCE {
-            let reason = format!("node {node} runs a release that supports only one group");
-            return Err(CallError::Denied(reason));
-        }
-        Ok(move |id| match build_request(id) {
-            request if is_default_group => request,
-            request => ClientRequest::Of { group, request: call::NestedRequest(Box::new(request)) },
-        })
-    }
-
     pub(crate) fn directory(&self) -> &Directory {
         &self.inner.connector.directory
     }
@@ -204,7 +182,8 @@ impl Client {
     /// Sends a call to the leader. Follows redirects, and tries the next node as long as the call
     /// was definitely not executed. Never retries a call that may have been executed:
     /// [`CallError::is_unknown`] is then true, and the caller may retry with the same sequence
-    /// number only if the service keeps sessions.
+    /// number only if the service keeps sessions. A call that expires while it waits behind other
+    /// requests is never sent, and is rejected as [`Busy`](Refusal::Busy).
     ///
     /// This is meant for custom services. Call a replicated state machine through a
     /// [`session`](Self::session), which chooses the client ID and sequence number. The state
@@ -242,7 +221,7 @@ impl Client {
     }
 
     fn connection(&self, node: NodeId) -> Option<Arc<ClientConnection>> {
-        self.directory().nodes().get(&node)?.connection()
+        self.directory().connection(node)
     }
 
     /// Whether a node has reported a leader, which means that it will also report the next one.
@@ -317,10 +296,7 @@ impl Client {
             );
             return Err(CallError::Denied(reason));
         }
-        let response =
-            connection.send(self.address_to_group(&connection, node, build_request)?)?;
-        let response = timeout_at(deadline, response).await;
-        match into_answer(response.unwrap_or(Err(CallError::Timeout))?)? {
+        match into_answer(connection.call(self.group, build_request, deadline, None).await?)? {
             Answer::Done(result) => Ok(result),
             Answer::Refused(refusal) => Err(CallError::Denied(refusal.to_string())),
             Answer::Unknown => Err(CallError::Timeout),
@@ -335,9 +311,7 @@ impl Client {
     ) -> Result<ClientResponse, CallError> {
         let deadline = deadline::from_now(timeout);
         let connection = self.inner.connector.connect(node, deadline).await?;
-        let response =
-            connection.send(self.address_to_group(&connection, node, build_request)?)?;
-        timeout_at(deadline, response).await.unwrap_or(Err(CallError::Timeout))
+        connection.call(self.group, build_request, deadline, None).await
     }
 }
 

@@ -51,6 +51,16 @@ pub(crate) enum ClientRequest {
     },
 }
 
+impl ClientRequest {
+    /// Addresses the request to `group`.
+    pub(crate) fn for_group(self, group: GroupId) -> Self {
+        if group == GroupId::default() {
+            return self;
+        }
+        Self::Of { group, request: NestedRequest(Box::new(self)) }
+    }
+}
+
 /// The first wire version with backups.
 pub(crate) const BACKUPS_SINCE: u8 = 3;
 /// The first wire version whose clients can address a group.

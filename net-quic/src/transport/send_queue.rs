@@ -252,12 +252,6 @@ impl SendQueue {
         }
     }
 
-    /// Bytes that the stream has not accepted yet.
-    pub(crate) fn unsent_bytes(&self) -> usize {
-        let state = self.lock();
-        state.pending_frames.bytes() + state.current_batch.iter().map(Bytes::len).sum::<usize>()
-    }
-
     /// Whether the waiting frames exceed `eighths_of_limit`/8 of the limit.
     pub(crate) fn is_fuller_than(&self, eighths_of_limit: usize) -> bool {
         let state = self.lock();
@@ -286,16 +280,14 @@ impl SendQueue {
         }
     }
 
-    /// Leaves the write to the task that runs [`drain`](Self::drain). This batches better than
-    /// [`flush`](Self::flush) when there are many concurrent writers.
-    pub(crate) fn flush_deferred(&self) {
-        let mut state = self.lock();
-        if state.is_blocked {
-            return;
+    /// Writes queued frames, for an owner that does not run [`drain`](Self::drain). Resolves to
+    /// `true` once the stream has accepted them all, and to `false` if it is gone.
+    pub(crate) fn poll_flush(&self, context: &mut Context<'_>) -> Poll<bool> {
+        match self.lock().write_pending(context) {
+            WriteProgress::Done => Poll::Ready(true),
+            WriteProgress::Blocked => Poll::Pending,
+            WriteProgress::Broken => Poll::Ready(false),
         }
-        state.is_blocked = true;
-        drop(state);
-        self.drain_wakeup.notify_one();
     }
 
     /// Writes the frames that [`flush`](Self::flush) could not, until the stream of `epoch` is

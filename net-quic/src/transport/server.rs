@@ -156,6 +156,8 @@ impl<G: Gateway> Serve for Service<G> {
                 biased;
                 // Check for revocation before serving any request.
                 close_reason = shared.wait_until_revoked(&connection) => Some(close_reason),
+                // A client withdraws its requests by closing the connection, but they stay readable.
+                _ = connection.closed() => None,
                 close_reason = serve(&*self, &shared, established) => close_reason,
                 // Hard age limit, for a connection that is never idle or has a call that never
                 // finishes.
@@ -164,7 +166,6 @@ impl<G: Gateway> Serve for Service<G> {
                     let why = "the certificate has expired";
                     Some(CloseReason::new(Counter::CertificateExpired, why))
                 }
-                _ = connection.closed() => None,
             }
         })
     }

@@ -1,13 +1,12 @@
 //! Clients are still served while some nodes are down, full or hung.
 #![allow(clippy::unwrap_used)]
 
-use crate::cluster::{Echo, Node, WAIT_LIMIT, client, config, generate_ca, node, start};
+use crate::cluster::{Echo, Node, WAIT_LIMIT, client, generate_ca, node};
 use bytes::Bytes;
 use consensus_core::{
     ClientId, NodeId, Sequence,
     service::{Answer, Refusal},
 };
-use futures_util::FutureExt as _;
 use net_quic::{Client, ClusterCa, Gateway, Limits, Role};
 use tokio::net::UdpSocket;
 
@@ -51,30 +50,4 @@ async fn a_follower_with_a_full_disk_does_not_keep_a_client_from_the_leader() {
     node_2.endpoint.serve(Echo, String::new);
     let client = client(&ca, Role::Client, &[&node_1, &node_2]);
     client.session(WAIT_LIMIT).await.unwrap();
-}
-
-/// While a node does not read, requests queue at the client, and cancelling does not dequeue them.
-#[tokio::test]
-async fn abandoned_calls_use_bounded_memory() {
-    struct HangingGateway;
-    impl Gateway for HangingGateway {
-        async fn call(&self, _: ClientId, _: Sequence, _: Bytes) -> Answer {
-            std::future::pending().await
-        }
-    }
-    let ca = generate_ca();
-    let mut settings = config(ca.issue(Role::Node(NodeId(1))).unwrap(), 1, 1);
-    settings.limits.calls = 1;
-    let node_1 = start(settings);
-    node_1.endpoint.serve(HangingGateway, String::new);
-    let client = client(&ca, Role::Client, &[&node_1]);
-    client.inspect(NodeId(1), WAIT_LIMIT).await.unwrap();
-    let body = Bytes::from(vec![0; 1 << 20]);
-    let call = || client.call_at(NodeId(1), ClientId(1), Sequence(1), body.clone(), WAIT_LIMIT);
-    for call_number in 0..300 {
-        // Each request is sent and immediately cancelled.
-        let response = call().now_or_never();
-        assert!(response.is_none() || call_number > 200, "{response:?}");
-    }
-    assert_eq!(call().await, Ok(Answer::Refused(Refusal::Busy)));
 }

@@ -1,6 +1,7 @@
 //! The transport's integration tests. They are one program, because their shared code dominates the
 //! compile time.
 
+mod abandoned_calls;
 mod addresses;
 mod application_names;
 mod applications;

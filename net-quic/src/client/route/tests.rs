@@ -7,7 +7,7 @@ use crate::{
 };
 use consensus_core::runtime;
 use raft::Raft;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::timeout};
 
 /// Only a failing test reaches this timeout.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -86,7 +86,7 @@ async fn callers_that_give_up_early_do_not_keep_the_client_at_a_silent_node() {
     client.leader.prefer(NodeId(1));
     let callers = async {
         while client.preferred_node() == Some(NodeId(1)) {
-            let abandoned_call = timeout(2 * SILENCE_PERIOD_MIN, call_once(&client));
+            let abandoned_call = timeout(2 * liveness::SILENCE_PERIOD_MIN, call_once(&client));
             assert!(abandoned_call.await.is_err());
         }
     };
