@@ -30,6 +30,12 @@ const ACK_ELICITING_THRESHOLD: u32 = 10;
 /// long, so QUIC's default of 25 ms would make one loss cost a hundred LAN round trips.
 const MAX_ACK_DELAY: Duration = Duration::from_millis(5);
 
+/// A packet is lost if a later one is acknowledged and this many round trips have passed, as in RACK
+/// [RFC 8985]. QUIC's default is 9/8, or three later packets [RFC 9002, section 6.1], but quinn
+/// never undoes a false verdict, so slight reordering would keep the congestion window small.
+/// `tests/suite/loss_detection.rs` measures the rate under both reordering and real loss.
+const LOSS_DELAY_ROUND_TRIPS: f32 = 1.25;
+
 /// Derives a secret from the node's private key, so it is the same after a restart.
 fn derive_secret(identity: &Identity, purpose: &[u8]) -> digest::Digest {
     let mut context = digest::Context::new(&digest::SHA256);
@@ -86,6 +92,9 @@ fn transport_config(limits: &Limits) -> Arc<TransportConfig> {
     config
         .mtu_discovery_config(Some(mtu_discovery))
         .ack_frequency_config(Some(ack_frequency))
+        .time_threshold(LOSS_DELAY_ROUND_TRIPS)
+        // No count suits every link: the faster it is, the more packets one can overtake.
+        .packet_threshold(u32::MAX)
         // The hello stream, which clients keep using, and one stream per message class.
         .max_concurrent_bidi_streams(VarInt::from_u32(1))
         .max_concurrent_uni_streams(VarInt::from_u32(3))

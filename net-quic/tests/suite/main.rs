@@ -24,6 +24,7 @@ mod hostile;
 mod identity;
 mod joining;
 mod links;
+mod loss_detection;
 mod members;
 mod old_copies;
 mod old_reads;
