@@ -66,6 +66,9 @@ impl ClusterDir {
             let address = address.or_else(|| to_host_address(self.joined_address(node)?));
             replacement.readmit(&directory, &address.ok_or(ReplaceError::NoAddress(node))?).await?;
         }
+        if let Some(advice) = blocking(move || directory.archive_advice()).await {
+            tracing::warn!("{advice}");
+        }
         let running_node = start.await?;
         operator.ensure(&Change::Promote(node), options).await?;
         Ok(running_node)

@@ -111,6 +111,20 @@ impl OfflineDirectory {
         paths.take_while(|path| path.exists()).collect()
     }
 
+    /// Advice for a readmitted node whose [archives](Self::archives) take space on its volume.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn archive_advice(&self) -> Option<String> {
+        let names: Vec<_> = self.archives().iter().map(|path| path.display().to_string()).collect();
+        (!names.is_empty()).then(|| {
+            format!(
+                "if this node lacks the disk space to catch up, move its old data in {} to another \
+                 volume; the node then continues by itself",
+                names.join(" and ")
+            )
+        })
+    }
+
     /// Makes room for a new directory without losing data: renames this one to `NAME.damaged-N`, or
     /// empties it if no node has used it.
     ///

@@ -178,7 +178,10 @@ impl Rejoin {
                     tracing::warn!(%index, "this node votes again{cleanup_hint}");
                     return Ok(());
                 }
-                Err(error) => tracing::warn!("this node does not vote yet: {error:#}"),
+                Err(error) => {
+                    let room_hint = self.spawn_io(|this| room_hint(&this.config.data)).await;
+                    tracing::warn!("this node does not vote yet: {error:#}{room_hint}");
+                }
             }
             sleep(PROMOTE_RETRY_DELAY).await;
         }
@@ -360,6 +363,13 @@ pub(super) fn joins_to_toml(joins: Joins) -> String {
     }
 }
 
+/// Names the old data directories, which may take the space that the node needs to catch up.
+fn room_hint(data_dir: &Path) -> String {
+    let directory = OfflineDirectory::resolve(data_dir).ok();
+    let advice = directory.and_then(|directory| directory.archive_advice());
+    advice.map_or_else(String::new, |advice| format!("; {advice}"))
+}
+
 /// Lists the old data directories, which the operator can delete once the node votes again.
 fn old_data_hint(data_dir: &Path) -> String {
     let directories =
@@ -498,6 +508,15 @@ mod tests {
         let message = old_data_hint(&config.data);
         let archive_dir = directory.0.join("data-1.damaged-1");
         assert!(message.ends_with(&archive_dir.display().to_string()), "{message}");
+    }
+
+    #[test]
+    fn a_node_that_does_not_catch_up_names_the_directory_in_its_way() {
+        let (_directory, _, config) = TestDir::new("in-the-way", &free_addresses(1));
+        assert_eq!(room_hint(&config.data), "");
+        renew(&config).expect("nothing is in its way");
+        let hint = room_hint(&config.data);
+        assert!(hint.contains("data-1.damaged-1 to another volume"), "{hint}");
     }
 
     /// Either the node's file or the operator's directory may be a stale copy.
