@@ -103,6 +103,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}{{ with $labels.group }}, group {{ . }}{{ end }}: the database does not confirm the outcome of {{ $value }} transactions"
 
+      - alert: ConsensusDiskNearlyFull
+        expr: consensus_disk_headroom_bytes < consensus_disk_reserved_bytes / 2
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: {{ $value | humanize1024 }}B of disk headroom are left before writes stop"
+
       - alert: ConsensusDiskSlow
         expr: >-
           sum without (group) (rate(consensus_stage_seconds_total{stage="sync"}[5m]))

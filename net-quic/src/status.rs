@@ -5,7 +5,7 @@
 //! `None` or empty.
 
 use crate::{CallError, Client};
-use consensus_core::{NodeId, contract::replicated_log::LogRole};
+use consensus_core::{NodeId, contract::replicated_log::LogRole, runtime::DiskRoom};
 use serde::{Deserialize, Deserializer, Serialize, de};
 use serde_json::Value;
 use std::{collections::BTreeMap, time::Duration};
@@ -22,6 +22,8 @@ pub struct NodeStatus {
     pub disk: Option<String>,
     /// Whether the disk is full.
     pub disk_full: Option<bool>,
+    /// The space on its volume, unless that is unknown or none is reserved.
+    pub disk_room: Option<DiskRoomStatus>,
     /// The nodes to which it has a connection.
     #[serde(default)]
     pub connected: Vec<u16>,
@@ -47,6 +49,28 @@ pub struct NodeStatus {
     /// Present in the status of a whole host.
     #[serde(flatten, deserialize_with = "deserialize_host")]
     pub host: Option<HostStatus>,
+}
+
+/// The space on a node's volume: see [`DiskRoom`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DiskRoomStatus {
+    /// The free bytes beyond the reserved ones. At zero, the node rejects writes.
+    pub headroom_bytes: u64,
+    /// The bytes that the node keeps free for its next snapshot, checkpoint or rewrite.
+    pub reserved_bytes: u64,
+    /// Whether the disk is [nearly full](DiskRoom::is_low).
+    pub is_low: bool,
+}
+
+impl From<DiskRoom> for DiskRoomStatus {
+    fn from(room: DiskRoom) -> Self {
+        Self {
+            headroom_bytes: room.headroom_bytes(),
+            reserved_bytes: room.reserved_bytes,
+            is_low: room.is_low(),
+        }
+    }
 }
 
 /// The state of one replica.

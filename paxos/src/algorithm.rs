@@ -1,13 +1,14 @@
 //! `Algorithm` for Paxos: lets the simulator, the benchmarks and real nodes run it.
 
-use crate::{Backoff, Ballots, Config, GiveUp, Options, Paxos, PaxosInvariants};
+use crate::{Backoff, Ballots, Config, GiveUp, Message, Options, Paxos, PaxosInvariants};
 use alloc::{
     string::{String, ToString},
     vec,
     vec::Vec,
 };
 use consensus_core::{
-    Algorithm, Boot, Contract, Members, NodeId, Timeouts, service::register::RegisterService,
+    Algorithm, Boot, Contract, Members, NodeId, Timeouts,
+    service::{DiskUse, register::RegisterService},
 };
 use core::{ops::RangeInclusive, time::Duration};
 
@@ -102,6 +103,21 @@ impl Algorithm for Paxos {
             }
             false => Timeouts::fixed("resend", resend_timeout, resend_timeout),
         })
+    }
+
+    fn disk_use(&self, message: &Message) -> DiskUse {
+        let accepted_bytes = |key| {
+            let (_, acceptance) = self.slots.get(key)?.register.accepted.as_ref()?;
+            Some(acceptance.value.len())
+        };
+        let may_shrink = match message {
+            Message::Prepare { instance, .. } => accepted_bytes(&instance.key).is_some(),
+            Message::Accept { instance, value, .. } => {
+                accepted_bytes(&instance.key) >= Some(value.len())
+            }
+            _ => return DiskUse::Negligible,
+        };
+        if may_shrink { DiskUse::Temporary } else { DiskUse::Permanent }
     }
 
     fn leader(&self) -> Option<NodeId> {

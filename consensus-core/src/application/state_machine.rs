@@ -137,6 +137,14 @@ pub trait StateMachine {
         false
     }
 
+    /// Whether `command` can only shrink the state, as a deletion does. A node whose disk is full
+    /// still accepts such commands, so that a full store can be shrunk. Only the node that serves
+    /// the request is asked, so the result need not be deterministic.
+    fn frees_space(&self, command: &[u8]) -> bool {
+        let _ = command;
+        false
+    }
+
     /// For a state machine that keeps a [`LogClock`](crate::LogClock): the tick in `command`, if
     /// any. A tick from a future epoch would stop the clock, so the node that receives one rejects
     /// it as malformed before it enters the log. A wrapper must forward this.

@@ -116,6 +116,12 @@ pub trait Application {
         None
     }
 
+    /// Whether `command` can only shrink the state. See [`StateMachine::frees_space`].
+    fn frees_space(&self, command: &Self::Command) -> bool {
+        let _ = command;
+        false
+    }
+
     /// See [`StateMachine::application_name`].
     fn application_name(&self) -> &'static str {
         CUSTOM_APPLICATION
@@ -175,6 +181,12 @@ pub trait IndexedApplication {
         None
     }
 
+    /// Whether `command` can only shrink the state. See [`StateMachine::frees_space`].
+    fn frees_space(&self, command: &Self::Command) -> bool {
+        let _ = command;
+        false
+    }
+
     /// See [`StateMachine::application_name`].
     fn application_name(&self) -> &'static str {
         CUSTOM_APPLICATION
@@ -196,6 +208,10 @@ impl<T: Application> IndexedApplication for T {
 
     fn checksum(&self) -> Option<Checksum> {
         Application::checksum(self)
+    }
+
+    fn frees_space(&self, command: &T::Command) -> bool {
+        Application::frees_space(self, command)
     }
 
     fn tick_in(&self, command: &T::Command) -> Option<Tick> {
@@ -334,6 +350,11 @@ where
 
     fn checksum(&self) -> Option<Checksum> {
         self.0.checksum()
+    }
+
+    fn frees_space(&self, command: &[u8]) -> bool {
+        let command = command.strip_prefix(&[COMMAND_TAG]).unwrap_or_default();
+        decode(command).is_ok_and(|command| self.0.frees_space(&command))
     }
 
     fn tick_in(&self, command: &[u8]) -> Option<Tick> {

@@ -315,6 +315,14 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         false
     }
 
+    /// For registers: the disk space that `message` would take here. A node that lacks the space
+    /// drops the message, and handles the later ones.
+    #[doc(hidden)]
+    fn disk_use(&self, message: &Self::Message) -> crate::service::DiskUse {
+        let _ = message;
+        crate::service::DiskUse::Permanent
+    }
+
     /// The size of `request` if it is a proposal that may wait for the
     /// [batch in flight](Self::has_batch_in_flight). Default: `None`.
     #[must_use]

@@ -13,14 +13,14 @@ use super::{
     options::Options,
     pending_calls::CompletedCall,
     snapshots::Snapshots,
-    space::SpaceBudget,
+    space::{SnapshotEstimate, SpaceBudget, is_served_without_space},
     stats::Counters,
 };
 use crate::{
     Algorithm, Time,
     service::{
-        Answer, CallId, Compaction, Group, Manage, Outbox, Refusal, Service, SnapshotOrder,
-        SnapshotReport,
+        Answer, CallId, Compaction, Group, Outbox, Refusal, Service, SnapshotOrder, SnapshotReport,
+        failure_of,
     },
 };
 use alloc::{boxed::Box, collections::VecDeque, string::String, vec::Vec};
@@ -37,6 +37,7 @@ pub(super) struct ServiceRunner<A: Algorithm> {
     snapshots: Option<Snapshots>,
     /// The value that the pump was last given.
     compaction: Option<Compaction>,
+    snapshot_estimate: Option<SnapshotEstimate>,
     /// Publishes the membership to the transport.
     membership_tx: watch::Sender<Option<Arc<Group>>>,
     /// Set once the state no longer matches the log. Nothing may be applied after that.
@@ -63,6 +64,7 @@ impl<A: Algorithm> ServiceRunner<A> {
         options: &Options,
     ) -> Self {
         Self {
+            snapshot_estimate: SnapshotEstimate::new::<A>(&*service),
             service,
             snapshots,
             membership_tx,
@@ -120,12 +122,18 @@ impl<A: Algorithm> ServiceRunner<A> {
             self.service.set_snapshot_bytes(interval_bytes);
         }
         for report in reports {
+            if let Some(estimate) = &mut self.snapshot_estimate {
+                estimate.on_report(&report);
+            }
             self.service.snapshot(now, report, &mut self.outbox);
         }
         if is_snapshot_requested {
             self.service.keep_snapshot(now, &mut self.outbox);
         } else if is_compaction_due {
             self.service.shorten_log(now, &mut self.outbox);
+            if let Some(estimate) = &mut self.snapshot_estimate {
+                estimate.on_snapshot_requested();
+            }
         }
         if !self.outbox.snapshots.is_empty() {
             self.execute_snapshot_orders(now);
@@ -136,7 +144,9 @@ impl<A: Algorithm> ServiceRunner<A> {
     /// Tells the pump how much disk space to keep free.
     fn publish_compaction(&mut self) {
         if let Some(snapshots) = &self.snapshots {
-            let compaction = self.service.compaction();
+            let compaction = self.service.compaction().or_else(|| {
+                self.snapshot_estimate.as_ref()?.compaction(snapshots.reports.snapshot_bytes())
+            });
             if mem::replace(&mut self.compaction, compaction) != compaction {
                 snapshots.reports.set_compaction(compaction);
             }
@@ -146,6 +156,11 @@ impl<A: Algorithm> ServiceRunner<A> {
     /// Executes the service's snapshot orders. Must run before the service gets any other input.
     fn execute_snapshot_orders(&mut self, now: Time) {
         for order in mem::take(&mut self.outbox.snapshots) {
+            if let Some(estimate) = &mut self.snapshot_estimate
+                && matches!(order, SnapshotOrder::Keep { .. })
+            {
+                estimate.on_snapshot_ordered();
+            }
             let failure = match submit_snapshot_order(
                 order,
                 self.snapshots.as_ref(),
@@ -160,7 +175,7 @@ impl<A: Algorithm> ServiceRunner<A> {
                         }
                     });
                     restore_result.err().or_else(|| {
-                        let reason = self.service.failure()?.into();
+                        let reason = failure_of(&*self.service)?.into();
                         Some(NodeError::State { reason })
                     })
                 }
@@ -222,13 +237,13 @@ impl<A: Algorithm> ServiceRunner<A> {
 
     #[inline]
     fn handle_call(&mut self, now: Time, queued_call: QueuedCall) {
-        if self.calls.reports().is_full() && !self.is_served_without_space(&queued_call) {
-            return self.reject(queued_call.call.id, Refusal::DiskFull);
-        }
         let reports = self.calls.reports();
-        if !reports.budget().try_admit(queued_call.call.body.len())
-            && !self.is_served_without_space(&queued_call)
+        if (reports.is_full() || !reports.budget().try_admit(queued_call.call.body.len()))
+            && !is_served_without_space::<A>(&*self.service, &queued_call, reports)
         {
+            if reports.is_full() {
+                return self.reject(queued_call.call.id, Refusal::DiskFull);
+            }
             // The pump renews the allowance if there is room.
             reports.request_reclaim();
             self.counters.refused_busy.add_shared(1);
@@ -252,21 +267,6 @@ impl<A: Algorithm> ServiceRunner<A> {
             return self.service.manage(now, id, *request, &mut self.outbox);
         }
         self.service.call(now, queued_call.call, &mut self.outbox);
-    }
-
-    /// Whether a call can be served while the disk is full.
-    #[cold]
-    fn is_served_without_space(&self, queued_call: &QueuedCall) -> bool {
-        match queued_call.manage_request.as_deref() {
-            // The new leader may have disk space.
-            Some(Manage::Transfer(_)) => true,
-            Some(Manage::Change(_)) => false,
-            None => {
-                self.service.only_reads(&queued_call.call)
-                    || (self.service.is_repair(&queued_call.call)
-                        && !self.calls.reports().is_log_blocked())
-            }
-        }
     }
 
     #[cold]
@@ -314,13 +314,17 @@ impl<A: Algorithm> ServiceRunner<A> {
             }
             // Calls to this node are rejected by now, but those to other nodes still bring work.
             if self.calls.reports().budget().is_overdrawn()
-                && let Some(request) = self.service.decline(&event)
+                && let Some(request) =
+                    self.service.decline(&event).or_else(|| A::Service::decline_by_contract(&event))
             {
                 self.outbox.requests.push(request);
                 continue;
             }
+            if let Some(estimate) = &mut self.snapshot_estimate {
+                estimate.on_event::<A>(&event);
+            }
             self.service.event(now, event, &mut self.outbox);
-            if let Some(reason) = self.service.failure().map(String::from) {
+            if let Some(reason) = failure_of(&*self.service).map(String::from) {
                 self.failure = Some(ServiceFailure::Unreported(NodeError::State { reason }));
                 self.outbox = Outbox::default();
                 continue;

@@ -135,7 +135,8 @@ impl Handle {
     ///
     /// - [`Refusal::Busy`] if the queue is full;
     /// - [`Refusal::DiskFull`] if the disk is full when the call is dequeued, unless it
-    ///   [only reads](crate::service::Service::only_reads);
+    ///   [only reads](crate::service::Service::only_reads), or [frees space](crate::StateMachine::frees_space)
+    ///   while the log can still grow;
     /// - [`Refusal::ShuttingDown`] if the node is stopping.
     pub fn call(&self, client: ClientId, sequence: Sequence, body: Bytes) -> Reply {
         self.submit(client, sequence, body, None)

@@ -135,9 +135,6 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             }
         }
         self.reserve_compaction_space(now, schedules_rewrites);
-        if schedules_rewrites {
-            self.continue_rewrite(now, reclaim_request);
-        }
         self.publish_status(now);
     }
 

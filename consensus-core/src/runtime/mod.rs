@@ -76,6 +76,7 @@ pub use reports::Reports;
 pub use shared::Shared;
 pub use shared_disk::{SharedDisk, SharedReports};
 pub use snapshots::{SnapshotKeeper, SnapshotReports, Snapshots};
+pub use space::DiskRoom;
 pub use stats::{Counts, Stages, Status};
 pub use timeouts::{Leases, TimeoutsError};
 pub use transport::Transport;

@@ -601,6 +601,13 @@ impl Watch {
         self.counters.is_resting()
     }
 
+    /// The space on the node's volume, which all groups of a host share. `None` if it is unknown or
+    /// none is reserved. An idle node measures it only after this call, for the next one.
+    #[must_use]
+    pub fn disk_room(&self) -> Option<super::DiskRoom> {
+        self.reports.disk_room()
+    }
+
     /// Waits until the node's disk is full, and returns immediately if it is. Never returns if the
     /// node stops first.
     #[doc(hidden)]

@@ -317,7 +317,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     fn takes_calls(&self, readable_lanes: ReadableLanes) -> bool {
         readable_lanes == ReadableLanes::Everything
             || self.record_writer.reports.is_full()
-            || self.housekeeping.space.pauses_log_messages
+            || self.pauses_log_messages()
     }
 
     /// Takes the pending input and handles it as one batch.
@@ -421,7 +421,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         // Keep reading control messages, so that backpressure does not cause an election.
         if disk_backlog_bytes > self.options.disk_backlog
             || is_service_behind
-            || self.housekeeping.space.pauses_log_messages
+            || self.pauses_log_messages()
         {
             return ReadableLanes::ControlOnly;
         }
@@ -535,9 +535,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             let input = Input::Receive { from: local_node, message };
             self.protocol.handle(now, input, &mut self.effects);
         }
-        let message_sizes = self.input.log_messages.iter().map(|(_, bytes, _)| u64::from(*bytes));
         let log_messages_max = match readable_lanes {
-            ReadableLanes::Everything => self.housekeeping.space.messages_max(message_sizes),
+            ReadableLanes::Everything => self.admit_log_messages(),
             _ => 0,
         };
         self.batch_input_count = 0;

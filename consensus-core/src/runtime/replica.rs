@@ -9,8 +9,7 @@ use crate::{
     Epoch, Index, NodeId, Protocol, StateMachine, Time,
     contract::replicated_log::{Event, Request},
     service::{
-        Applying, Call, CallId, Manage, Outbox, Service, SnapshotReport,
-        checksum::Checker,
+        Call, Outbox, Service, SnapshotReport,
         replicated_log::{Limits, LogService},
     },
 };
@@ -248,20 +247,16 @@ where
     S: StateMachine + 'static,
     P: Protocol<Request = Request, Event = Event>,
 {
+    fn wrapped(&self) -> Option<&dyn Service<P>> {
+        Some(&self.service)
+    }
+
+    fn wrapped_mut(&mut self) -> Option<&mut dyn Service<P>> {
+        Some(&mut self.service)
+    }
+
     fn woken_by(&mut self, waker: Waker) {
         self.watch.0.commit_index_requests.register_waker(waker);
-    }
-
-    fn application_name(&self) -> &'static str {
-        self.service.machine().application_name()
-    }
-
-    fn configured_limits(&self) -> Option<crate::service::ServiceLimits> {
-        Service::<P>::configured_limits(&self.service)
-    }
-
-    fn only_reads(&self, call: &Call) -> bool {
-        Service::<P>::only_reads(&self.service, call)
     }
 
     fn call(&mut self, now: Time, call: Call, out: &mut Outbox<P>) {
@@ -300,10 +295,6 @@ where
         }
     }
 
-    fn manage(&mut self, now: Time, id: CallId, request: Manage, out: &mut Outbox<P>) {
-        self.service.manage(now, id, request, out);
-    }
-
     fn snapshot(&mut self, now: Time, report: SnapshotReport, out: &mut Outbox<P>) {
         let restored_position = match &report {
             SnapshotReport::Opened { manifest, .. } => Some((manifest.index, manifest.epoch)),
@@ -317,34 +308,6 @@ where
             self.sessions_max.store(self.service.sessions_max(), SeqCst);
             self.publish_progress();
         }
-    }
-
-    fn keep_snapshot(&mut self, now: Time, out: &mut Outbox<P>) {
-        self.service.keep_snapshot(now, out);
-    }
-
-    fn compaction(&self) -> Option<crate::service::Compaction> {
-        Service::<P>::compaction(&self.service)
-    }
-
-    fn shorten_log(&mut self, now: Time, out: &mut Outbox<P>) {
-        self.service.shorten_log(now, out);
-    }
-
-    fn set_snapshot_bytes(&mut self, bytes: usize) {
-        Service::<P>::set_snapshot_bytes(&mut self.service, bytes);
-    }
-
-    fn set_checker(&mut self, checker: Arc<dyn Checker>) {
-        Service::<P>::set_checker(&mut self.service, checker);
-    }
-
-    fn applied(&self) -> Option<Index> {
-        Service::<P>::applied(&self.service)
-    }
-
-    fn applying(&self) -> Option<Applying> {
-        Service::<P>::applying(&self.service)
     }
 
     fn failure(&self) -> Option<&str> {
@@ -361,9 +324,5 @@ where
         let commit_index_requests = &self.watch.0.commit_index_requests;
         self.readiness.wake(now, commit_index_requests, &mut out.requests);
         self.service.wake(now, out);
-    }
-
-    fn abandon(&mut self, now: Time, id: CallId, out: &mut Outbox<P>) {
-        self.service.abandon(now, id, out);
     }
 }

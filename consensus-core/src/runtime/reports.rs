@@ -2,7 +2,7 @@
 
 use super::{
     event_count::{EventCount, lock},
-    space::SpaceBudget,
+    space::{DiskRoom, SpaceBudget},
 };
 use crate::{
     GroupId, Lsn,
@@ -114,6 +114,15 @@ impl Reports {
     #[inline]
     pub(super) fn is_log_blocked(&self) -> bool {
         self.shared.is_full.load(SeqCst)
+    }
+
+    /// The last measurement. An idle node takes none by itself, so an old one wakes it.
+    pub(super) fn disk_room(&self) -> Option<DiskRoom> {
+        let (room, is_stale) = self.budget.room()?;
+        if is_stale {
+            self.request_reclaim();
+        }
+        Some(room)
     }
 
     /// Wakes the tasks that wait in [`wait_until_full`](Self::wait_until_full).

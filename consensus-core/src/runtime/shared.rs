@@ -144,6 +144,10 @@ impl<S: StateMachine> StateMachine for Shared<S> {
         self.state().read(applied_index, query)
     }
 
+    fn frees_space(&self, command: &[u8]) -> bool {
+        self.state().frees_space(command)
+    }
+
     fn exceeds_limits(&self, body: &[u8]) -> bool {
         self.state().exceeds_limits(body)
     }

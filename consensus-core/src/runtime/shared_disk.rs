@@ -267,6 +267,13 @@ impl SharedDisk {
         self.reports.0.budget.is_exhausted() || lock(&self.reports.0.health).is_full
     }
 
+    /// See [`Watch::disk_room`](super::Watch::disk_room).
+    #[must_use]
+    pub fn room(&self) -> Option<super::DiskRoom> {
+        let reports_by_group = self.reports.0.reports.read();
+        reports_by_group.unwrap_or_else(PoisonError::into_inner).values().next()?.disk_room()
+    }
+
     /// The number of syncs, if the disk counts them.
     #[must_use]
     #[doc(alias = "sync_count")]

@@ -6,16 +6,24 @@
 //!
 //! 1. a group compacts early, once that frees more than the remaining headroom;
 //! 2. without headroom, writes are rejected as busy until a compaction has made room;
-//! 3. one segment later, a follower stops reading its leader's entries, and an acceptor its peers,
-//!    and a participant in atomic commit votes no;
+//! 3. once the margin is used up too, the disk is *overdrawn*: a follower stops reading its leader's
+//!    entries, an acceptor drops proposals, and a participant in atomic commit votes no;
 //! 4. if no compaction makes progress, the disk counts as full, and a leader hands over.
+//!
+//! Each stage begins at a level of free space, so more space never rejects more. [`admission`] keeps
+//! the ways out of a full disk open.
 //!
 //! All of this runs with the housekeeping. With ample headroom, a call only reads two flags.
 
+mod admission;
 mod budget;
+mod estimate;
 mod rewrite;
 
+pub(super) use admission::is_served_without_space;
+pub use budget::DiskRoom;
 pub(super) use budget::SpaceBudget;
+pub(super) use estimate::SnapshotEstimate;
 pub(super) use rewrite::RewriteSchedule;
 
 use super::{pump::Pump, transport::Transport};
@@ -59,8 +67,8 @@ pub(super) struct SpaceGuard {
     pub(super) is_active: bool,
     /// Writes are paused, so even an idle node must keep checking.
     pub(super) are_writes_paused: bool,
-    /// Whether to stop reading log messages.
-    pub(super) pauses_log_messages: bool,
+    /// Whether log messages are handled only as far as the overdraft covers them.
+    rations_log_messages: bool,
     /// The bytes of records after which to check again. `None` with ample headroom.
     pub(super) check_interval_bytes: Option<u64>,
     /// The log when the last compaction began.
@@ -73,15 +81,13 @@ pub(super) struct SpaceGuard {
     has_requested_snapshot: bool,
     /// The last value of [`Balance::retry_count`].
     retry_count: u64,
-    /// The last value of [`Balance::is_filled_externally`].
-    was_filled_externally: bool,
 }
 
 impl SpaceGuard {
     /// How many of the log messages with these `message_sizes` one batch may handle. A follower that
     /// resumes has a whole window of entries waiting, which may exceed its headroom.
     #[inline]
-    pub(super) fn messages_max(&self, message_sizes: impl Iterator<Item = u64>) -> usize {
+    fn messages_max(&self, message_sizes: impl Iterator<Item = u64>) -> usize {
         let Some(interval_bytes) = self.check_interval_bytes else {
             return usize::MAX;
         };
@@ -187,14 +193,14 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             .snapshot_reports
             .as_ref()
             .and_then(|snapshot_reports| snapshot_reports.compaction());
-        let live_bytes = || self.protocol.checkpoint().map_or(0, |(_, bytes)| bytes as u64);
+        let live_bytes = |protocol: &A| protocol.checkpoint().map_or(0, |(_, bytes)| bytes as u64);
         let claim = compaction.map(|compaction| {
             let (temporary_bytes, permanent_bytes) = match compaction {
                 Compaction::Snapshot { state_bytes, growth_bytes, .. } => {
                     (state_bytes, growth_bytes)
                 }
                 Compaction::Checkpoint { state_bytes, .. } => {
-                    let bytes = live_bytes().max(state_bytes);
+                    let bytes = live_bytes(&self.protocol).max(state_bytes);
                     (0, bytes + bytes / CHECKPOINT_SLACK_DIVISOR)
                 }
             };
@@ -211,14 +217,21 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             })
         });
         let balance = reports.budget().update(reports.group(), claim, log_usage, &|| disk.free());
+        let retry_count = self.housekeeping.space.retry_count;
+        let is_retry =
+            balance.is_some_and(|balance| balance.is_paused && balance.retry_count != retry_count);
+        if schedules_rewrites {
+            self.continue_rewrite(now, log_usage, balance, is_retry);
+        }
+        let reports = &self.record_writer.reports;
         let space_guard = &mut self.housekeeping.space;
         let Some(balance) = balance else {
             *space_guard = SpaceGuard::default();
             return;
         };
         space_guard.observe_snapshot(self.protocol.snapshot(), log_usage);
-        (space_guard.is_active, space_guard.are_writes_paused) =
-            (claim.is_some() && !balance.is_filled_externally, balance.is_paused);
+        space_guard.is_active = claim.is_some();
+        space_guard.are_writes_paused = balance.is_paused;
         let headroom_share_bytes = balance.headroom_bytes.max(log_usage.segment_bytes as i64)
             as u64
             / (4 * balance.group_count);
@@ -230,7 +243,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         // A participant in atomic commit keeps reading: it needs the outcomes, and classic 3PC would
         // take the silence for a crash and decide alone.
         let is_acceptor = schedules_rewrites && matches!(A::CONTRACT, Contract::Register);
-        space_guard.pauses_log_messages =
+        space_guard.rations_log_messages =
             reports.budget().is_overdrawn() && (is_follower || is_acceptor);
         if reports.budget().is_exhausted() {
             reports.notify_full();
@@ -242,18 +255,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if self.snapshot_dependency.is_waiting() {
             return;
         }
-        let is_retry = mem::replace(&mut space_guard.retry_count, balance.retry_count)
-            != balance.retry_count
-            && balance.is_paused;
-        if schedules_rewrites {
-            rewrite_schedule.begin_if_due(self.effects.last(), log_usage, balance, is_retry);
-        }
-        let is_newly_filled =
-            !mem::replace(&mut space_guard.was_filled_externally, balance.is_filled_externally)
-                && balance.is_filled_externally;
-        if (is_retry || is_newly_filled)
-            && let Some(snapshot_store) = &self.snapshot_store
-        {
+        space_guard.retry_count = balance.retry_count;
+        if is_retry && let Some(snapshot_store) = &self.snapshot_store {
             let commit_index = self.protocol.view().map_or(Index::ZERO, |log_view| log_view.commit);
             snapshot_store.free_space(self.protocol.snapshot(), commit_index);
         }
@@ -272,7 +275,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             }
             Some(Compaction::Checkpoint { state_bytes, obsolete_bytes }) => space_guard
                 .is_checkpoint_due(
-                    (state_bytes, obsolete_bytes, live_bytes()),
+                    (state_bytes, obsolete_bytes, live_bytes(&self.protocol)),
                     log_usage,
                     balance,
                     is_retry,
@@ -305,6 +308,7 @@ mod tests {
             segment_bytes: 10,
             allocated: allocated_bytes,
             deleted: 0,
+            unused: 0,
         };
         let guard = SpaceGuard {
             usage_at_compaction: Some(usage(400)),
@@ -315,7 +319,6 @@ mod tests {
             free_bytes: 360,
             headroom_bytes: -60,
             is_paused: true,
-            is_filled_externally: false,
             retry_count: 0,
             group_count: 1,
         };
@@ -333,7 +336,6 @@ mod tests {
             free_bytes: 50,
             headroom_bytes: -50,
             is_paused: true,
-            is_filled_externally: false,
             retry_count: 1,
             group_count: 1,
         };

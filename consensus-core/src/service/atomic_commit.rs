@@ -201,6 +201,19 @@ where
         is_settlement(call)
     }
 
+    fn disk_use(&self, call: &Call) -> super::DiskUse {
+        let is_audit = matches!(Operation::decode(call.body.clone()), Ok(Operation::Audit {}));
+        if is_audit || is_settlement(call) {
+            super::DiskUse::Negligible
+        } else {
+            super::DiskUse::Permanent
+        }
+    }
+
+    fn decline_by_contract(event: &Event) -> Option<Request> {
+        decline_prepare(event)
+    }
+
     fn decline(&self, event: &Event) -> Option<Request> {
         decline_prepare(event)
     }

@@ -20,6 +20,19 @@ pub enum ServiceLimits {
     Store(crate::sharded::store::Limits),
 }
 
+/// The disk space that a call or a message takes, which decides whether a node without headroom
+/// accepts it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum DiskUse {
+    /// Usually none, or a few bytes for an operator. Accepted while the log can grow.
+    Negligible,
+    /// Space in the log until the next compaction, as for a deletion. Accepted in limited amounts.
+    Temporary,
+    /// The state may grow. Rejected.
+    Permanent,
+}
+
 /// Identity functions, which show to generic code that the requests and events of `P` are those of
 /// a contract.
 #[non_exhaustive]

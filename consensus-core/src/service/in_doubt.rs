@@ -16,12 +16,12 @@ use alloc::{collections::BTreeMap, vec::Vec};
 
 /// Whether `call` lists the in-doubt transactions. An inquiry does not qualify, because its
 /// response may be a decision.
-pub(super) fn is_listing(call: &Call) -> bool {
+pub(crate) fn is_listing(call: &Call) -> bool {
     matches!(Ask::decode(call.body.clone()), Ok(Ask::ListInDoubt {}))
 }
 
 /// Whether `call` settles a transaction, or acknowledges the damage that a settlement has done.
-pub(super) fn is_settlement(call: &Call) -> bool {
+pub(crate) fn is_settlement(call: &Call) -> bool {
     matches!(
         Ask::decode(call.body.clone()),
         Ok(Ask::DecideByHand { .. } | Ask::AcknowledgeDamage { .. })

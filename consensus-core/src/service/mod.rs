@@ -20,7 +20,9 @@ mod waiting;
 pub use crate::application::{BUILT_IN_APPLICATION, CUSTOM_APPLICATION};
 pub use churn::Churn;
 #[doc(hidden)]
-pub use description::{ContractTypes, ServiceLimits};
+pub use description::{ContractTypes, DiskUse, ServiceLimits};
+#[cfg(feature = "runtime")]
+pub(crate) use in_doubt::{is_listing, is_settlement};
 pub use manage::{Group, Manage};
 #[doc(hidden)]
 pub use snapshot::Compaction;
@@ -176,19 +178,40 @@ pub struct Applying {
     pub bytes: usize,
 }
 
+/// The [failure](Service::failure) of `service`, or of a service that it wraps.
+#[cfg(any(feature = "runtime", feature = "sim"))]
+pub(crate) fn failure_of<P: Protocol>(service: &dyn Service<P>) -> Option<&str> {
+    service.failure().or_else(|| failure_of(service.wrapped()?))
+}
+
 /// The application's side of a contract on one node.
 ///
 /// A service's state is volatile unless documented otherwise. After a restart, the driver creates a
 /// new service, and the protocol redelivers the events that the service needs.
 ///
-/// A service that wraps another must forward every method, including those with a default.
+/// A service that wraps another returns it from [`wrapped`](Self::wrapped) and
+/// [`wrapped_mut`](Self::wrapped_mut). Every method with a default then forwards to it, including
+/// the methods that later releases add.
 pub trait Service<P: Protocol> {
+    /// The service that this one wraps. Implement it together with
+    /// [`wrapped_mut`](Self::wrapped_mut). Default: `None`.
+    fn wrapped(&self) -> Option<&dyn Service<P>> {
+        None
+    }
+
+    /// The same service as [`wrapped`](Self::wrapped).
+    fn wrapped_mut(&mut self) -> Option<&mut dyn Service<P>> {
+        None
+    }
+
     /// Sets the waker for an external resource. After a wake-up, the driver calls
     /// [`next_wake`](Self::next_wake) again. Real-time drivers call this once, before any other
     /// method.
     #[doc(alias = "set_waker")]
     fn woken_by(&mut self, waker: Waker) {
-        let _ = waker;
+        if let Some(inner) = self.wrapped_mut() {
+            inner.woken_by(waker);
+        }
     }
 
     /// Reports that the node joined its group with `disk` after the bootstrap. An earlier disk of
@@ -196,26 +219,27 @@ pub trait Service<P: Protocol> {
     /// alone are not unique. Called before any call or event.
     #[doc(alias = "on_joined")]
     fn joined_with(&mut self, disk: DiskId) {
-        let _ = disk;
+        if let Some(inner) = self.wrapped_mut() {
+            inner.joined_with(disk);
+        }
     }
 
     /// Whether release 0.1.0 must no longer open the node's log, because it would lose this
-    /// service's data. A wrapper must forward this. Default: `false`.
+    /// service's data. Default: `false`.
     fn forbids_downgrade(&self) -> bool {
-        false
+        self.wrapped().is_some_and(Service::forbids_downgrade)
     }
 
-    /// See [`StateMachine::application_name`](crate::StateMachine::application_name). A wrapper must
-    /// forward this.
+    /// See [`StateMachine::application_name`](crate::StateMachine::application_name).
     fn application_name(&self) -> &'static str {
-        CUSTOM_APPLICATION
+        self.wrapped().map_or(CUSTOM_APPLICATION, Service::application_name)
     }
 
     /// The service's limits. A node reads those of the algorithm's own service, to learn which ones
     /// the algorithm's options ask for.
     #[doc(hidden)]
     fn configured_limits(&self) -> Option<ServiceLimits> {
-        None
+        self.wrapped()?.configured_limits()
     }
 
     /// Lets the simulator check the guarantees of the contract that this service uses.
@@ -228,28 +252,45 @@ pub trait Service<P: Protocol> {
         None
     }
 
-    /// Whether `call` is read-only and needs no disk space on any node. All other calls are
-    /// rejected while this node's disk is full.
+    /// Whether `call` is read-only and needs no disk space on any node. Such a call is served
+    /// even if this node's log cannot grow at all.
     #[doc(alias = "is_read_only")]
     fn only_reads(&self, call: &Call) -> bool {
-        let _ = call;
-        false
+        self.wrapped().is_some_and(|inner| inner.only_reads(call))
     }
 
     /// Whether `call` is an operator's repair that writes only a few bytes. Such a call may use the
     /// disk space that is kept for compaction.
     #[doc(hidden)]
     fn is_repair(&self, call: &Call) -> bool {
-        let _ = call;
-        false
+        self.wrapped().is_some_and(|inner| inner.is_repair(call))
+    }
+
+    /// The disk space that `call` takes, unless it [only reads](Self::only_reads).
+    #[doc(hidden)]
+    fn disk_use(&self, call: &Call) -> DiskUse {
+        if self.is_repair(call) {
+            return DiskUse::Negligible;
+        }
+        self.wrapped().map_or(DiskUse::Permanent, |inner| inner.disk_use(call))
+    }
+
+    /// Like [`decline`](Self::decline), by a rule of the contract. A driver asks the algorithm's own
+    /// type of service, so that the rule holds for every service.
+    #[doc(hidden)]
+    fn decline_by_contract(event: &P::Event) -> Option<P::Request>
+    where
+        Self: Sized,
+    {
+        let _ = event;
+        None
     }
 
     /// If `event` brings new work from another node, the request that declines this work for lack
     /// of disk space. A driver that uses the request does not deliver the event.
     #[doc(hidden)]
     fn decline(&self, event: &P::Event) -> Option<P::Request> {
-        let _ = event;
-        None
+        self.wrapped()?.decline(event)
     }
 
     /// Handles a client's call. The response may be produced now, later or, after a crash, never.
@@ -261,13 +302,17 @@ pub trait Service<P: Protocol> {
     /// Handles an operator's request. The response may be produced now, later or, after a crash,
     /// never. Only for services with membership or leadership to manage.
     fn manage(&mut self, now: Time, id: CallId, request: Manage, out: &mut Outbox<P>) {
-        let _ = (now, request);
-        out.answer(id, Answer::Refused(Refusal::Unmanaged));
+        match self.wrapped_mut() {
+            Some(inner) => inner.manage(now, id, request, out),
+            None => out.answer(id, Answer::Refused(Refusal::Unmanaged)),
+        }
     }
 
     /// Handles the driver's report on a snapshot. Only for services that use snapshots.
     fn snapshot(&mut self, now: Time, report: SnapshotReport, out: &mut Outbox<P>) {
-        let _ = (now, report, out);
+        if let Some(inner) = self.wrapped_mut() {
+            inner.snapshot(now, report, out);
+        }
     }
 
     /// Requests a snapshot of the current state, for a backup. If another snapshot is being
@@ -275,7 +320,9 @@ pub trait Service<P: Protocol> {
     /// snapshots.
     #[doc(alias = "take_snapshot")]
     fn keep_snapshot(&mut self, now: Time, out: &mut Outbox<P>) {
-        let _ = (now, out);
+        if let Some(inner) = self.wrapped_mut() {
+            inner.keep_snapshot(now, out);
+        }
     }
 
     /// Requests a snapshot because the log on disk has grown too long. Like
@@ -284,44 +331,53 @@ pub trait Service<P: Protocol> {
     /// requested snapshot is being written; such a repeat need not cause another snapshot.
     #[doc(alias = "compact_log")]
     fn shorten_log(&mut self, now: Time, out: &mut Outbox<P>) {
-        self.keep_snapshot(now, out);
+        match self.wrapped_mut() {
+            Some(inner) => inner.shorten_log(now, out),
+            None => self.keep_snapshot(now, out),
+        }
     }
 
     /// The disk space that [`shorten_log`](Self::shorten_log) needs, which the driver keeps free.
     /// `None`, the default, if it is unknown or the call has no effect. Must be cheap.
     #[doc(hidden)]
     fn compaction(&self) -> Option<Compaction> {
-        None
+        self.wrapped()?.compaction()
     }
 
     /// Sets the number of applied command bytes after which a snapshot is taken. Zero disables
     /// automatic snapshots. Only for services that use snapshots.
     fn set_snapshot_bytes(&mut self, bytes: usize) {
-        let _ = bytes;
+        if let Some(inner) = self.wrapped_mut() {
+            inner.set_snapshot_bytes(bytes);
+        }
     }
 
     /// Sets the component that computes and compares [checksums](checksum) of the state. Called
-    /// before any call or event. A wrapper must forward this. Only for replicated logs.
+    /// before any call or event. Only for replicated logs.
     fn set_checker(&mut self, checker: Arc<dyn checksum::Checker>) {
-        let _ = checker;
+        if let Some(inner) = self.wrapped_mut() {
+            inner.set_checker(checker);
+        }
     }
 
     /// The index of the last applied entry of a replicated log. `None` for services of other
     /// contracts.
     #[doc(alias = "applied_index")]
     fn applied(&self) -> Option<Index> {
-        None
+        self.wrapped()?.applied()
     }
 
     /// The command that is being applied or, after a panic, the command that caused it. `None` at
     /// other times and for services of other contracts.
     fn applying(&self) -> Option<Applying> {
-        None
+        self.wrapped()?.applying()
     }
 
     /// Why the node must stop, with the remedy. A driver checks this after every event, and then
-    /// drops the outbox. A wrapper must forward this. Default: `None`.
+    /// drops the outbox. Default: `None`, after which a driver asks the
+    /// [wrapped](Self::wrapped) service.
     fn failure(&self) -> Option<&str> {
+        // Forwarding would need `P` to outlive `self`, so drivers use `failure_of`.
         None
     }
 
@@ -329,21 +385,25 @@ pub trait Service<P: Protocol> {
     /// confirm their outcome. Polled after every batch of calls. Default: 0.
     #[doc(alias = "unsettled_count")]
     fn unsettled(&self) -> usize {
-        0
+        self.wrapped().map_or(0, Service::unsettled)
     }
 
     /// When [`wake`](Self::wake) must next be called, if at all.
     fn next_wake(&self) -> Option<Time> {
-        None
+        self.wrapped()?.next_wake()
     }
 
     /// Called once the time returned by [`next_wake`](Self::next_wake) has been reached.
     fn wake(&mut self, now: Time, out: &mut Outbox<P>) {
-        let _ = (now, out);
+        if let Some(inner) = self.wrapped_mut() {
+            inner.wake(now, out);
+        }
     }
 
     /// Reports that the client no longer waits for this call. It receives no response after this.
     fn abandon(&mut self, now: Time, id: CallId, out: &mut Outbox<P>) {
-        let _ = (now, id, out);
+        if let Some(inner) = self.wrapped_mut() {
+            inner.abandon(now, id, out);
+        }
     }
 }

@@ -513,6 +513,19 @@ where
         Some(super::ServiceLimits::Register(self.limits))
     }
 
+    fn disk_use(&self, call: &Call) -> super::DiskUse {
+        match kv::decode(call.body.clone()) {
+            // A read writes only to complete an interrupted proposal.
+            Ok(Operation::Get { .. } | Operation::WhoLeads {}) => super::DiskUse::Negligible,
+            Ok(Operation::Put { value, .. } | Operation::CompareAndSet { value, .. })
+                if value.is_empty() =>
+            {
+                super::DiskUse::Temporary
+            }
+            _ => super::DiskUse::Permanent,
+        }
+    }
+
     fn contract_types() -> Option<super::ContractTypes<P>> {
         Some(super::ContractTypes::Register(|request| request, |event| event))
     }

@@ -247,6 +247,13 @@ where
         Some(super::ContractTypes::Log(|request| request, |event| event))
     }
 
+    fn disk_use(&self, call: &Call) -> super::DiskUse {
+        match self.query_machine(|machine| machine.frees_space(&call.body)) {
+            Some(true) => super::DiskUse::Temporary,
+            _ => super::DiskUse::Permanent,
+        }
+    }
+
     fn only_reads(&self, call: &Call) -> bool {
         let is_query = || self.query_machine(|machine| machine.is_read(&call.body));
         // A query on which the application panics counts as a read; `call` rejects it.

@@ -175,6 +175,8 @@ pub struct LogUsage {
     pub allocated: u64,
     /// The bytes of the deleted segments.
     pub deleted: u64,
+    /// The preallocated bytes at the end of the newest segment.
+    pub unused: u64,
 }
 
 impl LogUsage {

@@ -159,6 +159,7 @@ impl StatusSource {
             boot: Some(self.boot.0.into()),
             disk: Some(self.disk.to_string()),
             disk_full: Some(status.disk_full),
+            disk_room: self.watch.disk_room().map(Into::into),
             connected: connected_nodes.iter().map(|node| node.0).collect(),
             certificate_expires_seconds: Some(certificate_validity.as_secs()),
             counts: collect_by_name(counts.iter()),

@@ -68,6 +68,13 @@ impl World {
         self.with_slot(machine, |slot| lock(&slot.machine.disk).loses_power_at_shrink = is_armed);
     }
 
+    /// The bytes that `machine` has written to its disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn written_bytes(&self, machine: NodeId) -> u64 {
+        self.with_slot(machine, |slot| lock(&slot.machine.disk).written_bytes)
+    }
+
     /// The free bytes on the disk of `machine`. `None` if they are unlimited.
     #[must_use]
     pub fn free_space(&self, machine: NodeId) -> Option<u64> {
@@ -148,6 +155,7 @@ pub(super) struct Disk {
     /// The free bytes while the disk is nearly full.
     pub(super) free_bytes: Option<u64>,
     volume: Option<Volume>,
+    written_bytes: u64,
     loses_power_at_shrink: bool,
     /// The number of reads that succeed before one fails.
     pub(super) reads_until_error: Option<u64>,
@@ -518,6 +526,7 @@ impl LogFile for SimulatedFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<usize> {
         let mut disk = self.files.begin_modification(Operation::Write, bytes.len() as u64)?;
         disk.apply_change(&self.inode, FileChange::Write(offset, bytes.to_vec()))?;
+        disk.written_bytes += bytes.len() as u64;
         Ok(bytes.len())
     }
 

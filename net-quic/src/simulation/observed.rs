@@ -80,6 +80,10 @@ impl<S: StateMachine> StateMachine for ObservedState<S> {
         lock(&self.0).applied_result(index)
     }
 
+    fn frees_space(&self, command: &[u8]) -> bool {
+        lock(&self.0).frees_space(command)
+    }
+
     fn exceeds_limits(&self, body: &[u8]) -> bool {
         lock(&self.0).exceeds_limits(body)
     }

@@ -137,20 +137,12 @@ where
     P: Protocol<Event = Event>,
     S: Service<P>,
 {
-    fn woken_by(&mut self, waker: Waker) {
-        self.inner.woken_by(waker);
+    fn wrapped(&self) -> Option<&dyn Service<P>> {
+        Some(&self.inner)
     }
 
-    fn joined_with(&mut self, disk: consensus_core::DiskId) {
-        self.inner.joined_with(disk);
-    }
-
-    fn forbids_downgrade(&self) -> bool {
-        self.inner.forbids_downgrade()
-    }
-
-    fn failure(&self) -> Option<&str> {
-        self.inner.failure()
+    fn wrapped_mut(&mut self) -> Option<&mut dyn Service<P>> {
+        Some(&mut self.inner)
     }
 
     fn call(&mut self, now: Time, call: Call, out: &mut Outbox<P>) {
@@ -165,21 +157,5 @@ where
             _ => {}
         }
         self.inner.event(now, event, out);
-    }
-
-    fn unsettled(&self) -> usize {
-        self.inner.unsettled()
-    }
-
-    fn next_wake(&self) -> Option<Time> {
-        self.inner.next_wake()
-    }
-
-    fn wake(&mut self, now: Time, out: &mut Outbox<P>) {
-        self.inner.wake(now, out);
-    }
-
-    fn abandon(&mut self, now: Time, id: CallId, out: &mut Outbox<P>) {
-        self.inner.abandon(now, id, out);
     }
 }

@@ -7,9 +7,11 @@ use std::fs;
 
 /// Per-node metrics. All other metrics are per group, with a `group` label if the node has several
 /// groups.
-const PER_NODE_METRICS: [&str; 8] = [
+const PER_NODE_METRICS: [&str; 10] = [
     "call_duration_seconds",
     "certificate_expiry_timestamp_seconds",
+    "disk_headroom_bytes",
+    "disk_reserved_bytes",
     "group_failed",
     "peer_connected",
     "peer_round_trip_seconds",

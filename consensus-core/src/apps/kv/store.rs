@@ -251,6 +251,16 @@ impl StateMachine for KeyValue {
         }
     }
 
+    /// Keys cannot be deleted, but their values can be emptied.
+    fn frees_space(&self, command: &[u8]) -> bool {
+        match decode(Bytes::copy_from_slice(command)) {
+            Ok(Operation::Put { key, value } | Operation::CompareAndSet { key, value, .. }) => {
+                value.is_empty() && self.with_entry(&key, |entry| entry.is_some())
+            }
+            _ => false,
+        }
+    }
+
     fn is_read(&self, body: &[u8]) -> bool {
         // The kind is the first byte, so a get is recognised without decoding.
         body.first() == Some(&1)

@@ -1,19 +1,24 @@
 //! Accounts for the disk space that the groups of one disk need for their next compactions.
 
-use crate::{GroupId, runtime::event_count::lock, service::Chunks, storage::LogUsage};
+use crate::{
+    GroupId,
+    runtime::event_count::lock,
+    service::{Chunks, DiskUse},
+    storage::LogUsage,
+};
 use alloc::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
-use core::time::Duration;
+use core::{mem, time::Duration};
 use std::sync::{
     Mutex,
     atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed},
 };
 use tokio::time::Instant;
 
-/// Segments that are kept free in addition, for writes in flight and for elections.
-const MARGIN_SEGMENTS: u64 = 2;
+/// Every write takes at least a sector of the log.
+const WRITE_OVERHEAD_BYTES: u64 = 512;
 /// With this much headroom no burst can use it up between two checks, so calls are not counted.
 pub(super) const AMPLE_HEADROOM_BYTES: i64 = 1 << 30;
 /// Room is kept for this many snapshots of the largest group. A host writes four at a time, and
@@ -32,6 +37,31 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 /// If nothing happens for this long, the disk counts as full.
 const EXHAUSTION_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The space on a node's volume.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct DiskRoom {
+    /// The bytes that the file system reports as free. Most quotas are not reflected in them.
+    pub free_bytes: u64,
+    /// The bytes that the node keeps free for its next snapshot, checkpoint or rewrite.
+    pub reserved_bytes: u64,
+}
+
+impl DiskRoom {
+    /// The free bytes beyond the reserved ones. At zero, the node rejects writes.
+    #[must_use]
+    pub const fn headroom_bytes(&self) -> u64 {
+        self.free_bytes.saturating_sub(self.reserved_bytes)
+    }
+
+    /// Whether the headroom is less than a quarter of the reserved space, so that writes stop if the
+    /// state grows by about a tenth.
+    #[must_use]
+    pub const fn is_low(&self) -> bool {
+        self.headroom_bytes() < self.reserved_bytes / 4
+    }
+}
+
 /// The space that one group needs for its next compaction.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Claim {
@@ -48,8 +78,6 @@ pub(super) struct Balance {
     /// The free bytes beyond all claims and the margin.
     pub(super) headroom_bytes: i64,
     pub(super) is_paused: bool,
-    /// Another program filled the disk before any space could be reserved.
-    pub(super) is_filled_externally: bool,
     /// Increases whenever the groups should try again to free space.
     pub(super) retry_count: u64,
     pub(super) group_count: u64,
@@ -63,6 +91,10 @@ pub(in crate::runtime) struct SpaceBudget {
     /// The bytes of calls that may be accepted until the next update.
     allowance_bytes: AtomicI64,
     is_overdrawn: AtomicBool,
+    /// The bytes that the ways out of a full disk may still write.
+    overdraft_bytes: AtomicU64,
+    /// Whether a write has not fitted the overdraft since it was renewed.
+    is_overdraft_spent: AtomicBool,
     is_exhausted: AtomicBool,
     /// The bytes that unfinished snapshots have already taken out of their claims.
     unfinished_bytes: AtomicU64,
@@ -77,6 +109,13 @@ struct BudgetState {
     measurement: Option<Measurement>,
     pause: Option<Pause>,
     retry_count: u64,
+    room: Option<DiskRoom>,
+    has_warned: bool,
+    low_since: Option<Instant>,
+    /// The last value of [`SpaceBudget::is_overdraft_spent`].
+    was_overdraft_spent: bool,
+    /// The last value of [`LogUsage::deleted`].
+    deleted_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -120,6 +159,25 @@ impl BudgetState {
             + self.total_claim.temporary_bytes.min(CONCURRENT_SNAPSHOTS_MAX * largest_claim_bytes)
     }
 
+    /// Warns once per shortage. The headroom rises and falls with every compaction, so a shortage
+    /// must last a moment, and ends only far above the level at which it began.
+    fn set_room(&mut self, room: DiskRoom, now: Instant) {
+        self.room = Some(room);
+        self.low_since = room.is_low().then(|| self.low_since.unwrap_or(now));
+        if room.headroom_bytes() > 2 * room.reserved_bytes {
+            self.has_warned = false;
+        } else if self.low_since.is_some_and(|since| now - since >= MEASUREMENT_TTL)
+            && !mem::replace(&mut self.has_warned, true)
+        {
+            tracing::warn!(
+                "the disk is nearly full: {} bytes are free, and this node rejects writes at {}, which \
+                 it keeps for its next snapshot or checkpoint; enlarge the volume or shrink the state",
+                room.free_bytes,
+                room.reserved_bytes
+            );
+        }
+    }
+
     /// Begins or continues a pause. Returns for how long no compaction has made progress.
     fn stay_paused(&mut self, measurement: Measurement) -> Duration {
         let pause = self.pause.get_or_insert(Pause {
@@ -153,7 +211,36 @@ impl SpaceBudget {
         !self.is_limited.load(Relaxed) || self.allowance_bytes.fetch_sub(bytes as i64, Relaxed) > 0
     }
 
-    /// Whether writes are paused, and work from other nodes has still taken a segment of the margin.
+    /// Whether the overdraft covers a write of `bytes`.
+    pub(super) fn can_overdraw(&self, bytes: u64) -> bool {
+        let fits = self.overdraft_bytes.load(Relaxed) >= bytes + WRITE_OVERHEAD_BYTES;
+        self.is_overdraft_spent.fetch_or(!fits, Relaxed);
+        fits
+    }
+
+    /// Takes a write of `bytes` out of the overdraft, if that covers it.
+    pub(super) fn try_overdraw(&self, bytes: u64) -> bool {
+        let subtract = |remaining: u64| remaining.checked_sub(bytes + WRITE_OVERHEAD_BYTES);
+        self.can_overdraw(bytes)
+            && self.overdraft_bytes.fetch_update(Relaxed, Relaxed, subtract).is_ok()
+    }
+
+    /// Whether work of `bytes` may be accepted although there is no headroom. If so, counts it.
+    pub(super) fn try_admit_without_headroom(&self, disk_use: DiskUse, bytes: u64) -> bool {
+        match disk_use {
+            DiskUse::Negligible => true,
+            DiskUse::Temporary => self.try_overdraw(bytes),
+            DiskUse::Permanent => false,
+        }
+    }
+
+    /// The room as of the last update, and whether a new measurement is due.
+    pub(in crate::runtime) fn room(&self) -> Option<(DiskRoom, bool)> {
+        let state = lock(&self.state);
+        Some((state.room?, state.measurement?.taken_at.elapsed() >= MEASUREMENT_TTL))
+    }
+
+    /// Whether writes are paused, and the margin for work from other nodes is used up too.
     #[inline]
     pub(in crate::runtime) fn is_overdrawn(&self) -> bool {
         self.is_overdrawn.load(Relaxed)
@@ -206,22 +293,40 @@ impl SpaceBudget {
             Some(claim) => state.insert(group, claim),
             None => state.remove(group),
         }
+        // Writes within a segment neither change the free space nor show a compaction at work.
+        let log_usage = LogUsage { unused: 0, ..log_usage };
         let Some(measurement) = self.measure(&mut state, log_usage, measure_free_bytes) else {
             self.lift_limit(&mut state);
             return None;
         };
-        let needed_bytes = state.claimed_bytes().saturating_sub(measurement.unfinished_bytes)
-            + MARGIN_SEGMENTS * log_usage.segment_bytes;
-        let headroom_bytes =
-            i64::try_from(measurement.free_bytes).unwrap_or(i64::MAX) - needed_bytes as i64;
-        // If another program has taken everything, there is nothing left to protect. The log uses
-        // the space that it has preallocated, and then reports a full disk itself.
-        let is_filled_externally = measurement.free_bytes + measurement.unfinished_bytes
-            < log_usage.segment_bytes
-            && state.pause.is_none();
-        let is_paused = headroom_bytes <= 0 && !is_filled_externally;
-        let is_overdrawn = is_paused && headroom_bytes < -(log_usage.segment_bytes as i64);
-        self.is_overdrawn.store(is_overdrawn, Relaxed);
+        let claimed_bytes = state.claimed_bytes().saturating_sub(measurement.unfinished_bytes);
+        // The log's next segment and the overdraft must fit beside the claims. The overdraft counts
+        // twice, because the claims grow with the log.
+        let overdraft_bytes = log_usage.segment_bytes / 4;
+        let margin_bytes = log_usage.segment_bytes + 2 * overdraft_bytes;
+        // Calls stop a second margin earlier, so that nodes with equal volumes store what any of them
+        // has accepted. A small state needs less, because the overdraft can hold all of it.
+        let reserved_bytes = claimed_bytes + margin_bytes + margin_bytes.min(state.claimed_bytes());
+        let free_bytes = measurement.free_bytes;
+        state.set_room(DiskRoom { free_bytes, reserved_bytes }, measurement.taken_at);
+        let headroom_bytes = i64::try_from(free_bytes).unwrap_or(i64::MAX) - reserved_bytes as i64;
+        let is_paused = headroom_bytes <= 0;
+        let is_overdrawn = free_bytes < claimed_bytes + margin_bytes;
+        let was_overdrawn = self.is_overdrawn.swap(is_overdrawn, Relaxed);
+        let has_compacted =
+            mem::replace(&mut state.deleted_bytes, log_usage.deleted) < log_usage.deleted;
+        if !(was_overdrawn && is_overdrawn) || (has_compacted && free_bytes >= claimed_bytes) {
+            self.overdraft_bytes.store(overdraft_bytes, Relaxed);
+            self.is_overdraft_spent.store(false, Relaxed);
+        }
+        // A way out waits for a compaction, and has given it something to free.
+        let is_spent = self.is_overdraft_spent.load(Relaxed);
+        if !mem::replace(&mut state.was_overdraft_spent, is_spent)
+            && is_spent
+            && let Some(pause) = &mut state.pause
+        {
+            pause.retry_delay = RETRY_DELAY_MIN;
+        }
         if !is_paused {
             state.pause = None;
             if self.is_exhausted.swap(false, Relaxed) {
@@ -231,20 +336,18 @@ impl SpaceBudget {
             && !self.is_exhausted.swap(true, Relaxed)
         {
             tracing::error!(
-                "the disk is full: {} bytes are free, and {needed_bytes} are kept for the next snapshot \
-                 or checkpoint, so this node rejects writes; enlarge the volume or free space on it",
-                measurement.free_bytes
+                "the disk is full: {free_bytes} bytes are free, and {reserved_bytes} are kept for the next \
+                 snapshot or checkpoint, so this node rejects writes; enlarge the volume, free space on \
+                 it, or shrink the state"
             );
         }
         // A command takes space twice: in the log, and in the next snapshot.
         self.allowance_bytes.store(headroom_bytes - headroom_bytes / 2, Relaxed);
-        self.is_limited
-            .store(headroom_bytes < AMPLE_HEADROOM_BYTES && !is_filled_externally, Relaxed);
+        self.is_limited.store(headroom_bytes < AMPLE_HEADROOM_BYTES, Relaxed);
         Some(Balance {
-            free_bytes: measurement.free_bytes,
+            free_bytes,
             headroom_bytes,
             is_paused,
-            is_filled_externally,
             retry_count: state.retry_count,
             group_count: state.claims.len() as u64,
         })
@@ -302,7 +405,8 @@ mod tests {
     use bytes::Bytes;
     use tokio::time::advance;
 
-    const LOG_USAGE: LogUsage = LogUsage { segment_bytes: 10, allocated: 10, deleted: 0 };
+    const LOG_USAGE: LogUsage =
+        LogUsage { segment_bytes: 10, allocated: 10, deleted: 0, unused: 0 };
 
     /// Updates a claim of 100 + 5 bytes, a second after the last update.
     async fn update(budget: &SpaceBudget, group: u32, free_bytes: u64) -> Balance {
@@ -315,16 +419,78 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn writes_are_limited_then_paused_then_rejected_until_there_is_room() {
         let budget = SpaceBudget::default();
-        assert_eq!(update(&budget, 0, 145).await.headroom_bytes, 20);
+        assert_eq!(update(&budget, 0, 153).await.headroom_bytes, 20);
         assert!(budget.try_admit(6) && budget.try_admit(6) && !budget.try_admit(6));
         for _ in 0..3 {
-            assert!(update(&budget, 0, 125).await.is_paused);
+            assert!(update(&budget, 0, 133).await.is_paused);
             assert!(!budget.try_admit(0) && !budget.is_exhausted());
         }
-        assert_eq!(update(&budget, 0, 125).await.retry_count, 3);
+        assert_eq!(update(&budget, 0, 133).await.retry_count, 3);
         assert!(budget.is_exhausted());
-        assert!(!update(&budget, 0, 126).await.is_paused);
+        assert!(!update(&budget, 0, 134).await.is_paused);
         assert!(budget.try_admit(1) && !budget.is_exhausted());
+    }
+
+    /// Two budgets see the same history, except that the second never has less free space.
+    #[tokio::test(start_paused = true)]
+    async fn more_free_space_never_rejects_more() {
+        const SEGMENT_BYTES: u64 = 16 << 10;
+        let mut rng_state = 1_u64;
+        let mut random_below = |bound: u64| {
+            rng_state = rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (rng_state >> 33) % bound
+        };
+        let mut seen_verdicts = BTreeSet::new();
+        for history in 0..500 {
+            let budgets = [SpaceBudget::default(), SpaceBudget::default()];
+            let mut log_usage = LogUsage { segment_bytes: SEGMENT_BYTES, ..LogUsage::default() };
+            for step in 0..20 {
+                advance(MEASUREMENT_TTL).await;
+                let compacted_bytes = SEGMENT_BYTES * u64::from(random_below(4) == 0);
+                log_usage.allocated += compacted_bytes;
+                log_usage.deleted += compacted_bytes;
+                let group = GroupId(random_below(2) as u32);
+                let claim = Claim {
+                    temporary_bytes: random_below(SEGMENT_BYTES),
+                    permanent_bytes: random_below(SEGMENT_BYTES),
+                };
+                let mut free_bytes = 0;
+                let [with_less, with_more] = budgets.each_ref().map(|budget| {
+                    free_bytes += random_below(6 * SEGMENT_BYTES) >> random_below(3);
+                    budget.update(group, Some(claim), log_usage, &|| Some(free_bytes));
+                    let admits_call = || !budget.is_exhausted() && budget.try_admit(4_000);
+                    [
+                        admits_call(),
+                        admits_call(),
+                        !budget.is_overdrawn(),
+                        budget.try_overdraw(1_000),
+                    ]
+                });
+                assert!(
+                    with_less.iter().zip(&with_more).all(|(less, more)| less <= more),
+                    "history {history}, step {step}: {with_less:?}, but {with_more:?} with more space"
+                );
+                seen_verdicts.insert(with_less);
+            }
+        }
+        assert_eq!(seen_verdicts.len(), 5, "every stage is reached: {seen_verdicts:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_small_state_needs_less_than_two_free_segments_and_warns_before_it_is_paused() {
+        for (free_mib, warns, is_paused) in
+            [(125, false, false), (110, true, false), (90, true, true)]
+        {
+            let budget = SpaceBudget::default();
+            let claim = Claim { temporary_bytes: 1_000, permanent_bytes: 0 };
+            let log_usage = LogUsage { segment_bytes: 64 << 20, ..LOG_USAGE };
+            for has_warned in [false, warns] {
+                budget.update(GroupId(0), Some(claim), log_usage, &|| Some(free_mib << 20));
+                assert_eq!(lock(&budget.state).has_warned, has_warned, "{free_mib} MiB");
+                assert_eq!(budget.is_paused(), is_paused, "{free_mib} MiB");
+                advance(MEASUREMENT_TTL).await;
+            }
+        }
     }
 
     #[tokio::test(start_paused = true)]
@@ -332,9 +498,9 @@ mod tests {
         let budget = Arc::<SpaceBudget>::default();
         let mut chunks = budget.track_snapshot(Chunks::new([Bytes::from_static(&[0; 60])]));
         chunks.next();
-        assert_eq!(update(&budget, 0, 145 - 60).await.headroom_bytes, 20);
+        assert_eq!(update(&budget, 0, 153 - 60).await.headroom_bytes, 20);
         drop(chunks);
-        assert!(update(&budget, 0, 145 - 60).await.is_paused);
+        assert!(update(&budget, 0, 153 - 60).await.is_paused);
         budget.withdraw_claim(GroupId(0));
         assert!(budget.try_admit(1));
     }
@@ -345,7 +511,7 @@ mod tests {
         for group in 1..100 {
             update(&budget, group, 2_000).await;
         }
-        let needed_bytes = 8 * 100 + 100 * 5 + 20;
+        let needed_bytes = 8 * 100 + 100 * 5 + 28;
         assert_eq!(update(&budget, 0, 2_000).await.headroom_bytes, 2_000 - needed_bytes);
     }
 }

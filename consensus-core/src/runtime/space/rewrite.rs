@@ -1,6 +1,6 @@
 //! Keeps room for protocols without snapshots: Paxos, and unreplicated 2PC and 3PC.
 //!
-//! They compact in *passes*. A pass appends a copy of every live record before some LSN, and releases
+//! They compact in *passes*. A pass appends a copy of every live record, and releases
 //! the old records only at its end, so a pass that does not fit blocks the log. The protocols do not
 //! count their live bytes. The log's length is an upper bound, and is claimed instead.
 
@@ -22,8 +22,7 @@ struct RewritePass {
     is_written: bool,
 }
 
-/// Schedules the passes of one group. A *full* pass covers the whole log, whereas the passes that
-/// the disk requests spare the newest segments.
+/// Schedules the passes of one group. Every pass covers the whole log.
 #[derive(Debug, Default)]
 pub(in crate::runtime) struct RewriteSchedule {
     pass: Option<RewritePass>,
@@ -33,11 +32,11 @@ pub(in crate::runtime) struct RewriteSchedule {
     duplicate_bytes: u64,
     /// The last value of [`LogUsage::deleted`].
     deleted_bytes: u64,
-    /// The log's last LSN if only copies had been written since the last full pass began.
+    /// The log's last LSN if only copies had been written since the last pass began.
     compacted_lsn: Lsn,
     /// The same for [`LogUsage::allocated`].
     compacted_bytes: u64,
-    /// The bytes that the latest pass has copied: an estimate of the least that a full pass needs.
+    /// The bytes that the latest pass has copied: an estimate of the least that a pass needs.
     copied_bytes: u64,
 }
 
@@ -48,8 +47,8 @@ impl RewriteSchedule {
         let freed_bytes = log_usage.deleted.saturating_sub(previous_deleted_bytes);
         self.duplicate_bytes = self.duplicate_bytes.saturating_sub(freed_bytes);
         // Neither a copy nor its original is copied again, so a pass leaves the headroom unchanged.
-        let uncopied_bytes =
-            (log_usage.length() + backlog_bytes).saturating_sub(2 * self.duplicate_bytes);
+        let uncopied_bytes = (log_usage.length() - log_usage.unused + backlog_bytes)
+            .saturating_sub(2 * self.duplicate_bytes);
         Claim { temporary_bytes: 0, permanent_bytes: uncopied_bytes + backlog_bytes }
     }
 
@@ -61,49 +60,46 @@ impl RewriteSchedule {
         backlog_bytes: u64,
     ) -> Claim {
         let mut claim = self.claim(log_usage, backlog_bytes);
-        claim.permanent_bytes +=
-            (log_usage.length() + backlog_bytes).saturating_sub(self.duplicate_bytes);
+        claim.permanent_bytes += (log_usage.length() - log_usage.unused + backlog_bytes)
+            .saturating_sub(self.duplicate_bytes);
         claim
     }
 
-    /// Begins a full pass if it may fit, and may free more than the remaining headroom. `last_lsn` ends the log.
-    pub(super) fn begin_if_due(
+    /// Begins a pass if it may fit, and if the disk has made a `reclaim_request` or the pass may free
+    /// more than the remaining headroom. `last_lsn` ends the log.
+    fn begin_if_due(
         &mut self,
         last_lsn: Lsn,
         log_usage: LogUsage,
-        balance: Balance,
-        is_retry: bool,
+        balance: Option<Balance>,
+        reclaim_request: Option<Lsn>,
+        is_urgent: bool,
     ) {
+        // A nearly full disk repeats its request even if the log holds only live records.
+        if self.pass.is_some() || last_lsn <= self.compacted_lsn {
+            return;
+        }
         let growth_bytes =
             log_usage.allocated.saturating_sub(self.compacted_bytes.max(log_usage.deleted));
-        let threshold_bytes = log_usage.segment_bytes.max(balance.headroom_bytes.max(0) as u64);
-        if (is_retry || growth_bytes > threshold_bytes)
-            && last_lsn > self.compacted_lsn
-            && self.pass.is_none()
-            && !balance.is_filled_externally
-            && balance.free_bytes >= self.copied_bytes
-        {
-            (self.compacted_lsn, self.compacted_bytes) = (last_lsn, log_usage.allocated);
-            self.begin(last_lsn.next());
+        let is_requested = reclaim_request > Some(self.released_before);
+        let is_wanted = is_requested
+            || balance.is_some_and(|balance| growth_bytes as i64 > balance.headroom_bytes);
+        let is_due = is_urgent || (is_wanted && growth_bytes > log_usage.segment_bytes);
+        // The copies may use the log's reserve segment too.
+        let may_fit = balance.is_none_or(|balance| {
+            balance.free_bytes >= self.copied_bytes.saturating_sub(log_usage.segment_bytes)
+        });
+        if is_due && may_fit {
+            self.compacted_lsn = last_lsn;
+            self.compacted_bytes = log_usage.allocated;
+            self.copied_bytes = 0;
+            self.pass = Some(RewritePass { before_lsn: last_lsn.next(), is_written: false });
         }
     }
 
-    fn begin(&mut self, before_lsn: Lsn) {
-        self.copied_bytes = 0;
-        self.pass = Some(RewritePass { before_lsn, is_written: false });
-    }
-
-    /// The LSN to reclaim now, given the disk's `reclaim_request`. A pass keeps its LSN to the end, because
-    /// a later one would include the copies.
-    fn next_step(&mut self, reclaim_request: Option<Lsn>, last_lsn: Lsn) -> Option<Lsn> {
-        // A nearly full disk repeats its request even if the log holds only live records.
-        if self.pass.is_none()
-            && last_lsn > self.compacted_lsn
-            && let Some(before_lsn) = reclaim_request
-            && before_lsn > self.released_before
-        {
-            self.begin(before_lsn);
-        }
+    /// The LSN to reclaim now. A pass keeps its LSN to the end, because a later one would include
+    /// the copies.
+    fn next_step(&self) -> Option<Lsn> {
         self.pass.filter(|pass| !pass.is_written).map(|pass| pass.before_lsn)
     }
 
@@ -140,11 +136,20 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             && !NodeBug::LateSnapshot.is_planted()
     }
 
-    /// Runs one step of the current pass, or of the pass that the disk asks for in `reclaim_request`.
-    pub(in crate::runtime) fn continue_rewrite(&mut self, now: Time, reclaim_request: Option<Lsn>) {
-        let last_lsn = self.effects.last();
-        let Some(before_lsn) = self.housekeeping.rewrites.next_step(reclaim_request, last_lsn)
-        else {
+    /// Begins a pass if one is due, and runs one step of the current pass.
+    pub(super) fn continue_rewrite(
+        &mut self,
+        now: Time,
+        log_usage: LogUsage,
+        balance: Option<Balance>,
+        is_retry: bool,
+    ) {
+        let reports = &self.record_writer.reports;
+        let reclaim_request = self.record_writer.disk.reclaim(reports.group());
+        let is_urgent = is_retry || (reclaim_request.is_some() && reports.is_log_blocked());
+        let schedule = &mut self.housekeeping.rewrites;
+        schedule.begin_if_due(self.effects.last(), log_usage, balance, reclaim_request, is_urgent);
+        let Some(before_lsn) = schedule.next_step() else {
             return;
         };
         let earlier_record_count = self.effects.records.len();
@@ -176,8 +181,12 @@ mod tests {
         allocated_bytes: u64,
         deleted_bytes: u64,
     ) -> (i64, Option<Lsn>) {
-        let log_usage =
-            LogUsage { segment_bytes: 10, allocated: allocated_bytes, deleted: deleted_bytes };
+        let log_usage = LogUsage {
+            segment_bytes: 10,
+            allocated: allocated_bytes,
+            deleted: deleted_bytes,
+            unused: 0,
+        };
         let free_bytes = VOLUME_BYTES - log_usage.length();
         let headroom_bytes =
             free_bytes as i64 - schedule.claim(log_usage, 0).permanent_bytes as i64;
@@ -185,12 +194,35 @@ mod tests {
             free_bytes,
             headroom_bytes,
             is_paused: headroom_bytes <= 0,
-            is_filled_externally: false,
             retry_count: 0,
             group_count: 1,
         };
-        schedule.begin_if_due(Lsn(allocated_bytes), log_usage, balance, balance.is_paused);
-        (headroom_bytes, schedule.next_step(None, Lsn(allocated_bytes)))
+        schedule.begin_if_due(
+            Lsn(allocated_bytes),
+            log_usage,
+            Some(balance),
+            None,
+            balance.is_paused,
+        );
+        (headroom_bytes, schedule.next_step())
+    }
+
+    /// Passes on the disk's request for a log of `length` records. Returns the LSN to reclaim.
+    fn request(schedule: &mut RewriteSchedule, before_lsn: u64, length: u64) -> Option<Lsn> {
+        let log_usage = LogUsage { segment_bytes: 10, allocated: length, deleted: 0, unused: 0 };
+        schedule.begin_if_due(Lsn(length), log_usage, None, Some(Lsn(before_lsn)), false);
+        schedule.next_step()
+    }
+
+    #[test]
+    fn a_disk_that_repeats_its_request_gets_one_pass_per_segment_of_new_records() {
+        let mut schedule = RewriteSchedule::default();
+        assert_eq!(request(&mut schedule, 480, 500), Some(Lsn(501)));
+        schedule.on_step(500, 500, Some(Lsn(501)));
+        schedule.on_release(Lsn(501));
+        assert_eq!(request(&mut schedule, 980, 1_000), None);
+        assert_eq!(request(&mut schedule, 980, 1_010), None);
+        assert_eq!(request(&mut schedule, 980, 1_020), Some(Lsn(1_021)));
     }
 
     #[test]
@@ -212,7 +244,6 @@ mod tests {
         schedule.on_step(500, 500, Some(Lsn(501)));
         schedule.on_release(Lsn(501));
         assert_eq!(check_headroom(&mut schedule, 1_000, 500), (0, None));
-        assert_eq!(schedule.next_step(Some(Lsn(980)), Lsn(1_000)), None);
     }
 
     #[test]
@@ -228,11 +259,11 @@ mod tests {
     #[test]
     fn the_next_pass_waits_for_the_release_of_the_previous_one() {
         let mut schedule = RewriteSchedule::default();
-        assert_eq!(schedule.next_step(Some(Lsn(80)), Lsn(100)), Some(Lsn(80)));
-        schedule.on_step(50, 50, Some(Lsn(80)));
+        assert_eq!(request(&mut schedule, 80, 100), Some(Lsn(101)));
+        schedule.on_step(50, 50, Some(Lsn(101)));
         assert_eq!(check_headroom(&mut schedule, 500, 0).1, None);
-        schedule.on_release(Lsn(80));
-        assert_eq!(schedule.next_step(Some(Lsn(80)), Lsn(500)), None);
+        schedule.on_release(Lsn(101));
+        assert_eq!(request(&mut schedule, 80, 500), None);
         assert_eq!(check_headroom(&mut schedule, 500, 70).1, Some(Lsn(501)));
     }
 }

@@ -1,14 +1,17 @@
 //! The store's service on one machine: serves its clients' calls and runs the shards that it hosts.
 
 use super::{
+    Operation, Step,
     gateway::{Gateway, GatewayOutput},
     host::{HostedShard, Requester},
     members::MembershipManager,
 };
 use crate::{
-    Boot, DiskId, NodeId, Protocol, Time,
+    Boot, DiskId, NodeId, Protocol, Time, Wire as _,
     apps::locks::LockPolicy,
-    service::{Answer, Call, CallId, Compaction, Manage, Outbox, Refusal, Service, ServiceLimits},
+    service::{
+        Answer, Call, CallId, Compaction, DiskUse, Manage, Outbox, Refusal, Service, ServiceLimits,
+    },
     sharded::{Event, Request, placement::Placement},
     sorted::SortedMap,
 };
@@ -140,6 +143,23 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
 
     fn failure(&self) -> Option<&str> {
         self.failure.as_deref()
+    }
+
+    fn disk_use(&self, call: &Call) -> DiskUse {
+        let adds_nothing = |step: &Step| match step {
+            Step::Delete { .. } | Step::Expect { .. } | Step::Lock { .. } => true,
+            Step::Put { value, .. } => value.is_empty(),
+            Step::Add { .. } | Step::Append { .. } => false,
+        };
+        match Operation::decode(call.body.clone()) {
+            Ok(Operation::Read { .. } | Operation::Cut {} | Operation::Scan { .. }) => {
+                DiskUse::Negligible
+            }
+            Ok(Operation::Transact { steps }) if steps.iter().all(adds_nothing) => {
+                DiskUse::Temporary
+            }
+            _ => DiskUse::Permanent,
+        }
     }
 
     fn joined_with(&mut self, disk: DiskId) {

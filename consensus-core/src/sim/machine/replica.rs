@@ -117,6 +117,10 @@ impl<S: StateMachine> StateMachine for Replica<S> {
         self.query_machine(body, |machine| machine.is_read(body))
     }
 
+    fn frees_space(&self, command: &[u8]) -> bool {
+        self.machine.frees_space(command)
+    }
+
     fn exceeds_limits(&self, body: &[u8]) -> bool {
         self.machine.exceeds_limits(body)
     }

@@ -379,7 +379,7 @@ impl<'a, A: Algorithm> Driver<'a, A> {
             self.on_state_machine_crash(node_index);
             return Ok(());
         }
-        if let Some(reason) = context.service.failure() {
+        if let Some(reason) = crate::service::failure_of(&*context.service) {
             return Err(state_mismatch(id, reason));
         }
         context.env.highest_applied_index =

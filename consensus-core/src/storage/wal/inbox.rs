@@ -312,6 +312,10 @@ impl Inbox {
         *lock(&self.usage)
     }
 
+    pub(super) fn set_unused_bytes(&self, unused_bytes: u64) {
+        lock(&self.usage).unused = unused_bytes;
+    }
+
     /// Publishes the log's size in bytes and, if given, the groups that are asked to reclaim.
     pub(super) fn set_usage(
         &self,

@@ -88,11 +88,22 @@ impl Ledger {
         self.segments.iter().map(|segment| segment.bytes).sum()
     }
 
+    /// The bytes of the newest segment that follow its last write group.
+    pub(super) fn unused_bytes(&self) -> u64 {
+        match self.segments.back() {
+            Some(newest) if newest.number == self.location.segment => {
+                newest.bytes.saturating_sub(self.location.byte_range.end)
+            }
+            newest => newest.map_or(0, |newest| newest.bytes),
+        }
+    }
+
     pub(super) fn usage(&self, segment_bytes: u64) -> LogUsage {
         LogUsage {
             segment_bytes,
             allocated: self.deleted_bytes + self.total_bytes(),
             deleted: self.deleted_bytes,
+            unused: self.unused_bytes(),
         }
     }
 

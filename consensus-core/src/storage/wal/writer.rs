@@ -379,6 +379,7 @@ impl Writer {
         self.inbox.count_sync();
         assert!(unsynced_group.end > segment.end, "a write group extends its segment");
         self.ledger.record_write(segment.seed, segment.end..unsynced_group.end);
+        self.inbox.set_unused_bytes(self.ledger.unused_bytes());
         segment.end = unsynced_group.end;
         self.sequence += 1;
         self.chain_crc = unsynced_group.chain_crc;

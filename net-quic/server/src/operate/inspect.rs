@@ -50,6 +50,7 @@ pub(crate) fn inspect(flags: &InspectFlags) -> anyhow::Result<u8> {
         "applied",
         "connected",
         "certificate",
+        "headroom",
         "",
     ]);
     for (node, response) in statuses {
@@ -305,7 +306,7 @@ fn votes_field(status: &NodeStatus, is_voter: Option<bool>) -> Option<bool> {
     is_voter.filter(|is_voter| !(*is_voter && is_log_unread))
 }
 
-fn table_row(status: &NodeStatus, problem: Option<String>) -> [String; 9] {
+fn table_row(status: &NodeStatus, problem: Option<String>) -> [String; 10] {
     let [mut role, epoch, last, committed, applied] = match status.log() {
         Some(log) => [
             log.role.clone(),
@@ -341,6 +342,10 @@ fn table_row(status: &NodeStatus, problem: Option<String>) -> [String; 9] {
         applied,
         status.connected.len().to_string(),
         certificate_validity,
+        status.disk_room.map_or_else(
+            || NOT_REPORTED.to_owned(),
+            |room| format!("{} MiB", room.headroom_bytes >> 20),
+        ),
         problems.join("; "),
     ]
 }
@@ -349,8 +354,11 @@ fn disk_problem(status: &NodeStatus) -> Option<String> {
     if status.disk_full == Some(true) {
         return Some("disk full".to_owned());
     }
-    let wait_seconds = Duration::from_nanos(*status.counts.get("disk_waiting_ns")?).as_secs();
-    (wait_seconds >= DISK_HANGS_AFTER_SECONDS).then(|| format!("disk hangs for {wait_seconds} s"))
+    let wait = status.counts.get("disk_waiting_ns").map(|nanos| Duration::from_nanos(*nanos));
+    if let Some(wait) = wait.filter(|wait| wait.as_secs() >= DISK_HANGS_AFTER_SECONDS) {
+        return Some(format!("disk hangs for {} s", wait.as_secs()));
+    }
+    status.disk_room?.is_low.then(|| "disk nearly full".to_owned())
 }
 
 #[cfg(test)]
@@ -381,11 +389,14 @@ mod tests {
         assert_eq!(problem, "does not vote: members --promote 4");
         let hung_disk = json!({ "counts": { "disk_waiting_ns": 56_000_000_000_u64 } });
         let row = table_row(&replica_status(hung_disk), None);
-        assert_eq!(row[7..], [NOT_REPORTED, "disk hangs for 56 s"]);
+        assert_eq!(row[7..], [NOT_REPORTED, NOT_REPORTED, "disk hangs for 56 s"]);
+        let room = json!({ "headroom_bytes": 3 << 20, "reserved_bytes": 20 << 20, "is_low": true });
+        let row = table_row(&replica_status(json!({ "disk_room": room })), None);
+        assert_eq!(row[8..], ["3 MiB", "disk nearly full"]);
         let follower =
             replica_status(json!({ "log": log_field("follower", &[]), "disk_full": true }));
         let row = table_row(&follower, Some(problem));
-        assert!(row[8].starts_with("disk full; does not vote"), "{row:?}");
+        assert!(row[9].starts_with("disk full; does not vote"), "{row:?}");
         assert_eq!(votes_field(&follower, single_group.is_voter(NodeId(4))), Some(false));
         assert_eq!(
             (single_group.problem(NodeId(1)), single_group.is_voter(NodeId(1))),

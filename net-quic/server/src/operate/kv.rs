@@ -71,7 +71,7 @@ async fn execute_on_log(
     let result = match value {
         Some(value) => call(client, kv::encode(&Operation::Put { key, value }), true).await?,
         None => {
-            // Read without a session, which nodes with full disks cannot open.
+            // Read without a session, which nodes with full disks may be unable to open.
             let read_future = client.read(kv::encode(&Operation::Get { key }), REQUEST_TIMEOUT);
             read_future.await.map_err(|error| operator_error(error, false))?
         }
@@ -134,6 +134,12 @@ fn operator_error(error: SessionError, may_have_written: bool) -> anyhow::Error 
         SessionError::Refused(Refusal::Malformed) => {
             return refusal(
                 "the nodes do not understand the operation: `kv` is for paxos, multipaxos, raft and nodes with shards",
+            );
+        }
+        SessionError::Refused(Refusal::DiskFull) => {
+            return refusal(
+                "the disk is full, apart from the room for the next snapshot: enlarge the volumes, or \
+                 write empty values to keys that are no longer needed",
             );
         }
         error => return refused(error),

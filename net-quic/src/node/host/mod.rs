@@ -345,6 +345,7 @@ impl Inner {
             boot: Some(self.node_context.boot.0.into()),
             disk: Some(self.disk_id.to_string()),
             disk_full: self.disk.with(SharedDisk::is_full),
+            disk_room: self.disk.with(SharedDisk::room).flatten().map(Into::into),
             connected: connected_nodes.iter().map(|node| node.0).collect(),
             certificate_expires_seconds: Some(certificate_validity.as_secs()),
             counts: collect_by_name(counts),

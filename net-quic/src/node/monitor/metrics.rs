@@ -270,6 +270,18 @@ fn add_node_metrics(
         "When the node's certificate expires",
         expires_at.unwrap_or_default().as_secs(),
     );
+    if let Some(room) = replicas.first().and_then(|(_, replica)| replica.watch.disk_room()) {
+        metric_set.gauge(
+            "disk_headroom_bytes",
+            "Free space beyond the reserved space; at 0 the node rejects writes",
+            room.headroom_bytes(),
+        );
+        metric_set.gauge(
+            "disk_reserved_bytes",
+            "Free space that the node keeps for its next snapshot, checkpoint or rewrite",
+            room.reserved_bytes,
+        );
+    }
     add_peer_metrics(metric_set, node_status, replicas);
     add_transport_metrics(metric_set, &node_status.stats);
 }
