@@ -67,11 +67,16 @@ fn participants_keep_room_and_can_settle_transactions() {
 /// Regression: the log took the space that the next snapshot or checkpoint needed.
 #[test]
 fn a_large_state_is_overwritten_on_small_volumes() {
-    for algorithm_args in ["raft", "multipaxos --groups 3", "twophase --shards 3"] {
+    for algorithm_args in ["raft", "paxos", "multipaxos --groups 3", "twophase --shards 3"] {
         let runs = passing_runs(&format!(
             "--algorithm {algorithm_args} --nodes 3 --faults enospc --seeds 1"
         ));
-        for property in ["room_for_compaction", "starts_on_a_full_disk"] {
+        for property in [
+            "room_for_compaction",
+            "rests_on_a_full_disk",
+            "ways_out_of_a_full_disk",
+            "starts_on_a_full_disk",
+        ] {
             assert!(runs[0]["checks"][property].as_u64() > Some(0), "{}", runs[0]);
         }
     }

@@ -33,6 +33,7 @@ const SITUATIONS: &[(&str, Scope)] = &[
     ("clone_stops", All),
     ("room_for_compaction", All),
     ("starts_on_a_full_disk", All),
+    ("ways_out_of_a_full_disk", All),
     ("rejoin", Replicated),
     ("blank disk started", Replicated),
     ("damage a running node", Replicated),

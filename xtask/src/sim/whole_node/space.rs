@@ -1,5 +1,7 @@
 //! Runs a new cluster with default settings on volumes that its own writes can fill.
 
+mod ways_out;
+
 use super::{
     LIVENESS_TIMEOUT, POLL_INTERVAL,
     cluster::{Cluster, setup_failed},
@@ -8,7 +10,7 @@ use super::{
 use bench::ready_made;
 use bytes::Bytes;
 use consensus_core::{
-    Boot, Contract, GroupId, NodeId, Violation, Wire as _, bank,
+    Boot, Contract, DiskId, GroupId, NodeId, Violation, Wire as _, bank,
     contract::atomic_commit::{Outcome, Transaction},
     fault::{Fault, FaultKind, Target},
     kv,
@@ -16,8 +18,18 @@ use consensus_core::{
     sharded::store,
 };
 use futures_util::future::{join, select_all, try_join_all};
-use net_quic::{ClusterDir, SessionPool, node::ReplicaSettings, simulation::Node};
-use std::{cell::Cell, error::Error, ops::Range, rc::Rc, time::Duration};
+use net_quic::{
+    ClusterDir, SessionPool,
+    node::{Joins, ReplicaSettings, RunningNode},
+    simulation::Node,
+};
+use std::{
+    cell::{Cell, RefCell},
+    error::Error,
+    ops::Range,
+    rc::Rc,
+    time::Duration,
+};
 use tokio::time::sleep;
 
 const ROOM_FOR_COMPACTION: &str = "room_for_compaction";
@@ -42,6 +54,8 @@ pub(crate) struct SmallVolumeNode {
     /// The number of starts, including failed ones.
     start_attempts: Cell<u64>,
     successful_starts: Cell<u64>,
+    /// The disk ID of each group's replica.
+    disks: RefCell<Vec<DiskId>>,
 }
 
 const fn machine_id(node: NodeId) -> NodeId {
@@ -49,33 +63,61 @@ const fn machine_id(node: NodeId) -> NodeId {
 }
 
 impl SmallVolumeNode {
+    fn install(main_cluster: &Cluster, dir: &ClusterDir, id: NodeId) -> Rc<Self> {
+        let node = Rc::new(Self {
+            dir: dir.clone(),
+            id,
+            members: main_cluster.initial_members.clone(),
+            hosted_groups: main_cluster.hosted_groups,
+            start_attempts: Cell::new(0),
+            successful_starts: Cell::new(0),
+            disks: RefCell::default(),
+        });
+        let launcher = Rc::clone(&main_cluster.launcher);
+        let served_node = Rc::clone(&node);
+        main_cluster.world.install(machine_id(id), async move |process| {
+            launcher.serve_with_defaults(&served_node, process).await
+        });
+        node
+    }
+
     pub(super) async fn serve<A: Runnable>(
         &self,
         options: A::Options,
         process: Node,
     ) -> Result<(), Box<dyn Error>> {
         self.start_attempts.set(self.start_attempts.get() + 1);
+        let is_newcomer = !self.members.contains(&self.id);
+        let listen = is_newcomer.then(|| process.world().address(process.id()));
         let (mut replicas, _host);
         if const { ready_made::is_hosted::<A>() }
             && let Some(group_count) = self.hosted_groups
         {
-            let host = self.dir.start_host(self.dir.host_settings(self.id)?).await?;
+            let mut host_settings = self.dir.host_settings(self.id)?;
+            host_settings.listen = listen;
+            let host = self.dir.start_host(host_settings).await?;
             replicas = Vec::new();
             for group in (0..group_count.into()).map(GroupId) {
                 let mut settings = ReplicaSettings::<A>::new(group, self.members.iter().copied());
                 settings.protocol = options.clone();
+                settings.joins = is_newcomer;
                 replicas.push(ready_made::start_replica(&host, settings).await?);
             }
             _host = host;
         } else {
             let mut settings = self.dir.settings::<A>(self.id)?;
             settings.protocol = options;
+            settings.listen = listen;
+            if is_newcomer {
+                settings.joins = Joins::New;
+            }
             replicas = vec![ready_made::start(settings).await?];
         }
         for replica in &replicas {
             // The server's default on a volume of this size.
             replica.set_snapshot_bytes(VOLUME_BYTES as usize / 32);
         }
+        self.disks.replace(replicas.iter().map(RunningNode::disk).collect());
         self.successful_starts.set(self.successful_starts.get() + 1);
         let first_exit = select_all(replicas.iter_mut().map(|replica| Box::pin(replica.wait())));
         tokio::select! {
@@ -95,8 +137,9 @@ struct SmallVolumeCluster<'a> {
 }
 
 /// Checks that a state of the documented share of a volume can be overwritten indefinitely, that a
-/// larger one is rejected while there is still room, and that a node starts on a full disk. This
-/// writes much, so it is rare unless `enospc` is the only kind of fault.
+/// larger one is rejected while there is still room, that a full store has ways out, and that a node
+/// starts on a full disk. This writes much, so it is rare unless `enospc` is the only
+/// kind of fault.
 pub(super) async fn check_small_volumes(
     cluster: &Cluster,
     faults: &[FaultKind],
@@ -124,9 +167,10 @@ pub(super) async fn check_small_volumes(
         join(small_cluster.write(0..key_count), crashes).await.0?;
         cluster.world.note(format_args!("the state has been written {} times", round + 1));
     }
-    if cluster.one_in(2) {
+    if faults.len() == 1 || cluster.one_in(2) {
         small_cluster.outgrow_volumes(key_count).await?;
         cluster.count_procedure("outgrow a volume");
+        small_cluster.take_ways_out(key_count).await?;
     }
     small_cluster.resize_volumes(4 * VOLUME_BYTES);
     small_cluster.write(0..WRITER_COUNT).await?;
@@ -146,21 +190,7 @@ impl<'a> SmallVolumeCluster<'a> {
         let addresses: Vec<_> = members.iter().map(|id| world.address(machine_id(*id))).collect();
         let dir = ClusterDir::open_or_create(&world.root().join("small"), &addresses)
             .map_err(setup_failed)?;
-        let install = |id: &NodeId| {
-            let node = Rc::new(SmallVolumeNode {
-                dir: dir.clone(),
-                id: *id,
-                members: members.clone(),
-                hosted_groups: main_cluster.hosted_groups,
-                start_attempts: Cell::new(0),
-                successful_starts: Cell::new(0),
-            });
-            let (launcher, served_node) = (Rc::clone(&main_cluster.launcher), Rc::clone(&node));
-            world.install(machine_id(*id), async move |process| {
-                launcher.serve_with_defaults(&served_node, process).await
-            });
-            node
-        };
+        let install = |id: &NodeId| SmallVolumeNode::install(main_cluster, &dir, *id);
         let client = dir.client().map_err(setup_failed)?;
         let pool_for_group = |group| client.group(group).session_pool(Duration::from_secs(5));
         let cluster = Self {
@@ -245,7 +275,7 @@ impl<'a> SmallVolumeCluster<'a> {
     async fn write(&self, keys: Range<u64>) -> Result<(), Violation> {
         let writer = async |writer_index| {
             for key in (keys.start + writer_index..keys.end).step_by(WRITER_COUNT as usize) {
-                self.put(key).await?;
+                self.put(key, VALUE_BYTES, LIVENESS_TIMEOUT / 4).await?;
             }
             Ok(())
         };
@@ -253,11 +283,9 @@ impl<'a> SmallVolumeCluster<'a> {
     }
 
     /// The call that writes the key `key_index`.
-    fn write_request(&self, key_index: u64) -> Bytes {
-        let (key, value) = (
-            Bytes::from(key_index.to_string()),
-            Bytes::from(vec![key_index as u8; VALUE_BYTES as usize]),
-        );
+    fn write_request(&self, key_index: u64, value_bytes: u64) -> Bytes {
+        let key = Bytes::from(key_index.to_string());
+        let value = Bytes::from(vec![key_index as u8; value_bytes as usize]);
         match self.main_cluster.shards {
             Some(_) => kv::encode(&store::Operation::Transact {
                 steps: vec![store::Step::Put { key, value }],
@@ -299,13 +327,18 @@ impl<'a> SmallVolumeCluster<'a> {
         }
     }
 
-    async fn put(&self, key_index: u64) -> Result<(), Violation> {
-        let body = self.write_request(key_index);
+    async fn put(
+        &self,
+        key_index: u64,
+        value_bytes: u64,
+        timeout: Duration,
+    ) -> Result<(), Violation> {
+        let body = self.write_request(key_index, value_bytes);
         let (world, session_pool) = (
             &self.main_cluster.world,
             &self.session_pools[key_index as usize % self.session_pools.len()],
         );
-        let deadline = world.elapsed() + LIVENESS_TIMEOUT / 4;
+        let deadline = world.elapsed() + timeout;
         while let Err(error) = self.try_write(session_pool, body.clone()).await {
             if world.elapsed() >= deadline {
                 let free_bytes: Vec<_> = self
