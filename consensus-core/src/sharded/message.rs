@@ -81,6 +81,10 @@ pub struct Record<G, C> {
     pub record: replicated::Record<G, C>,
 }
 
+/// The ID of an `Ask` that only finds out whether a shard's host is reachable. It names no
+/// incarnation, so the host replies at once with its own. Both messages overtake queued payloads.
+pub(super) const ROUTE_PROBE_ID: u64 = u64::MAX;
+
 const VERSION: u8 = 1;
 /// The first byte of a relayed message.
 const KIND_RELAYED: u8 = 5;
@@ -96,6 +100,9 @@ impl<G: Wire, C: Wire> Wire for Message<G, C> {
         match self {
             Self::Replica { message, .. } => message.class(),
             Self::Node { message, .. } => message.class(),
+            Self::Ask { id: ROUTE_PROBE_ID, .. } | Self::Answer { id: ROUTE_PROBE_ID, .. } => {
+                Class::Control
+            }
             Self::Ask { .. } | Self::Answer { .. } => Class::Log,
             Self::Relayed { message, .. } => message.class(),
         }

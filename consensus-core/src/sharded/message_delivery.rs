@@ -3,6 +3,7 @@
 use super::{
     CommitAlgorithm, Event, Message, Sharded,
     machine::NO_RECORD,
+    message::ROUTE_PROBE_ID,
     route::{Delivery, Route},
 };
 use crate::{
@@ -63,20 +64,24 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         send: &mut Sink<'_, Self>,
     ) {
         let (route, leader) = self.route(shard);
-        if !message.can_wait() {
-            // A deferrable message, such as an acknowledgement, expects no reply.
-            let body_bytes = match message {
-                Message::Ask { body, .. } => body.len(),
-                _ => 0,
-            };
-            route.on_sent(now, body_bytes);
-        }
+        // A deferrable message, such as an acknowledgement, expects no reply.
+        let is_probe_due = !message.can_wait() && route.on_sent(now);
+        let probe = is_probe_due.then(|| Message::Ask {
+            shard,
+            run: Boot(0),
+            id: ROUTE_PROBE_ID,
+            body: Bytes::new(),
+        });
         let route = *route;
         for machine in self.config.placement.machines_of(shard) {
-            match route.delivery(now, machine, leader) {
-                Delivery::Direct => self.route_to_machine(now, machine, message.clone(), send),
-                Delivery::Relayed => send(machine, self.wrap_for_relay(now, None, message.clone())),
-                Delivery::Skipped => {}
+            for message in probe.iter().chain([message]) {
+                match route.delivery(now, machine, leader) {
+                    Delivery::Direct => self.route_to_machine(now, machine, message.clone(), send),
+                    Delivery::Relayed => {
+                        send(machine, self.wrap_for_relay(now, None, message.clone()))
+                    }
+                    Delivery::Skipped => {}
+                }
             }
         }
     }
@@ -150,7 +155,9 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
             Message::Answer { shard, run: incarnation, id, body } => {
                 if self.config.placement.has_replica(sender_machine, shard) {
                     self.routes.entry(shard).or_default().on_message(incarnation, sender_machine);
-                    effects.emit_early(Event::Answered { id, body }, NO_RECORD);
+                    if id != ROUTE_PROBE_ID || body.is_some() {
+                        effects.emit_early(Event::Answered { id, body }, NO_RECORD);
+                    }
                 }
             }
         }

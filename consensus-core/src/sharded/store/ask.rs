@@ -14,7 +14,8 @@ use bytes::Bytes;
 /// A request to a shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum ShardRequest {
-    /// Reads the current values of these keys.
+    /// Reads the current values of these keys. Without keys this is a probe, to which a host
+    /// replies with [`Reply::Working`] since release 0.1.4.
     Read { keys: Vec<Bytes> },
     /// Fetches the values that `transaction`, which has committed, read under its locks.
     Seen { transaction: Transaction, keys: Vec<Bytes> },
@@ -82,6 +83,32 @@ pub(super) enum Reply {
     Page {
         items: Vec<(Bytes, Item)>,
     },
+    /// The sender's requests that have arrived and have no reply yet. Each ID is given as the
+    /// difference from the previous one, which usually takes one byte.
+    Working {
+        id_gaps: Vec<u64>,
+    },
+}
+
+impl Reply {
+    pub(super) fn working(mut ids: Vec<u64>) -> Self {
+        ids.sort_unstable();
+        let mut previous = 0;
+        let id_gaps = ids.into_iter().map(|id| id - core::mem::replace(&mut previous, id));
+        Self::Working { id_gaps: id_gaps.collect() }
+    }
+
+    /// The request IDs that this reply lists, in ascending order.
+    pub(super) fn into_working_ids(self) -> Vec<u64> {
+        let Self::Working { id_gaps } = self else {
+            return Vec::new();
+        };
+        let ids = id_gaps.into_iter().scan(0u64, |id, gap| {
+            *id = id.checked_add(gap)?;
+            Some(*id)
+        });
+        ids.collect()
+    }
 }
 
 codec! {
@@ -92,5 +119,6 @@ codec! {
         4 since 1 Log => Conflict {},
         5 since 1 Log => Members { shard, index, members },
         6 since 1 Log => Page { items },
+        7 since 1 Log => Working { id_gaps },
     }
 }

@@ -1,5 +1,5 @@
 //! The gateway serves the calls of this machine's clients. It sends requests ([`ShardRequest`]) to
-//! the shards involved, and retries after a timeout, a leader change or a conflict.
+//! the shards involved, and retries after a loss, a leader change or a conflict.
 //!
 //! The gateway has no durable state and decides nothing. It forwards a transaction to the shard of
 //! its first step, which coordinates two-phase commit. **The transaction commits when the commit
@@ -11,6 +11,8 @@
 //! A timeout at the gateway does not abort a transaction. If one of its requests went unanswered,
 //! the transaction may have committed or may still commit, and the client gets [`Answer::Unknown`].
 
+mod resend;
+
 use super::{
     Item, Limits, Operation, Outcome, Step,
     ask::{Reply, ShardRequest},
@@ -21,7 +23,7 @@ use crate::{
     contract::atomic_commit::Transaction,
     kv::encode,
     service::{Answer, Call, CallId, Refusal, exceeds_pending_bytes},
-    sharded::{Request, route::transfer_time},
+    sharded::Request,
     sorted::SortedMap,
 };
 use alloc::{
@@ -32,12 +34,8 @@ use alloc::{
 use bytes::Bytes;
 use core::time::Duration;
 
-/// How long to wait for a shard's reply before resending the request. The shard executes a
-/// duplicate request only once.
+/// How long to wait for a shard's reply before probing the shard.
 pub(super) const RESEND_TIMEOUT: Duration = Duration::from_millis(100);
-/// Exponential back-off starts after this many timeouts: the link may be slow, and every resend
-/// makes it slower.
-const TIMEOUTS_BEFORE_BACKOFF: u32 = 3;
 /// The initial retry delay after a conflict. It doubles up to six times.
 const CONFLICT_DELAY: Duration = Duration::from_millis(1);
 /// Number of conflicts after which a read stops comparing rounds and takes locks instead.
@@ -100,8 +98,6 @@ struct PendingCall {
     /// Whether a request for this transaction has timed out, so that it may have committed.
     may_have_committed: bool,
     conflict_count: u32,
-    /// The number of timeouts so far.
-    timeout_count: u32,
     /// When the call is next retried or timed out.
     deadline: Time,
 }
@@ -122,6 +118,7 @@ pub(super) struct Gateway {
     call_numbers_by_request: BTreeMap<u64, u64>,
     call_numbers: BTreeMap<CallId, u64>,
     deadlines: BTreeSet<(Time, u64)>,
+    probes: SortedMap<NodeId, resend::Probes>,
     /// Each call without a session occupies a slot, and a shard remembers the last call of each
     /// slot. `slot_count` is the number of slots created so far, and `free_slots` lists the unused ones.
     slot_count: u64,
@@ -172,6 +169,7 @@ impl Gateway {
             call_numbers_by_request: BTreeMap::new(),
             call_numbers: BTreeMap::new(),
             deadlines: BTreeSet::new(),
+            probes: SortedMap::new(),
             slot_count: 0,
             free_slots: Vec::new(),
             reads_once: false,
@@ -255,7 +253,6 @@ impl Gateway {
             latest_send_first_id: 0,
             may_have_committed: false,
             conflict_count: 0,
-            timeout_count: 0,
             deadline: now,
         };
         self.pending_calls.insert(call_number, pending_call);
@@ -332,8 +329,7 @@ impl Gateway {
     }
 
     /// Sends a request to every shard that has not replied in this attempt. Replies to the
-    /// attempt's earlier requests still count, because on a slow link they arrive long before the
-    /// reply to the newest one.
+    /// attempt's earlier requests still count, because a transport may reorder messages.
     fn send_requests(&mut self, now: Time, call_number: u64, out: &mut GatewayOutput<'_>) {
         let Some(call) = self.pending_calls.get_mut(&call_number) else {
             return;
@@ -388,33 +384,15 @@ impl Gateway {
             );
         }
         call.latest_send_first_id = self.last_id + 1;
-        let mut longest_body_bytes = 0;
         for (shard, request) in requests {
             self.last_id += 1;
             let request_id = self.last_id;
             call.outstanding_requests.insert(request_id, shard);
             self.call_numbers_by_request.insert(request_id, call_number);
             let body = encode(&request);
-            longest_body_bytes = longest_body_bytes.max(body.len());
             out.requests.push(Request::Ask { shard, id: request_id, body });
         }
-        let backoff_exponent = call.timeout_count.saturating_sub(TIMEOUTS_BEFORE_BACKOFF).min(5);
-        // Resending a large request congests a slow link, so allow for its transfer time. The first
-        // resend is not delayed, though: a machine that no longer hosts the shard drops the
-        // request, and a single copy behind a delivered request delays nothing.
-        let remaining_time = self.limits.timeout.saturating_sub(now.since(call.started_at));
-        let transfer_allowance = match (&call.task, call.timeout_count) {
-            // For a scan it is the reply that is large, and every resend triggers one.
-            (Task::Scan(_, ShardRequest::Scan { bytes, .. }), timeout_count) => {
-                transfer_time(*bytes as usize) * (1 << timeout_count.min(3))
-            }
-            (_, 0) => Duration::ZERO,
-            (_, timeout_count) => transfer_time(longest_body_bytes) * (1 << timeout_count.min(3)),
-        };
-        self.schedule(
-            call_number,
-            now + RESEND_TIMEOUT * (1 << backoff_exponent) + transfer_allowance.min(remaining_time),
-        );
+        self.schedule(call_number, now + RESEND_TIMEOUT);
     }
 
     /// Handles the calls whose reply timeout or retry delay has expired.
@@ -429,10 +407,9 @@ impl Gateway {
             let is_transaction = matches!(call.task, Task::Transact { .. });
             let is_unanswered = !call.outstanding_requests.is_empty();
             call.may_have_committed |= is_transaction && is_unanswered;
-            call.timeout_count += u32::from(is_unanswered);
             if now.since(call.started_at) < self.limits.timeout {
                 match is_unanswered {
-                    true => self.send_requests(now, call_number, out),
+                    true => self.probe_shards(now, call_number, out),
                     false => self.start_attempt(now, call_number, out),
                 }
                 continue;
@@ -447,24 +424,6 @@ impl Gateway {
         }
     }
 
-    /// A new incarnation of `shard` has started, so requests to the previous one may be lost.
-    /// Resends them immediately, because the scheduled resend of a large request would be late.
-    pub(super) fn on_shard_restarted(
-        &mut self,
-        now: Time,
-        shard: NodeId,
-        out: &mut GatewayOutput<'_>,
-    ) {
-        let awaits_shard = |call: &PendingCall| {
-            call.outstanding_requests.values().any(|asked_shard| *asked_shard == shard)
-        };
-        let waiting_calls = self.pending_calls.iter().filter(|(_, call)| awaits_shard(call));
-        let waiting_calls: Vec<u64> = waiting_calls.map(|(call_number, _)| *call_number).collect();
-        for call_number in waiting_calls {
-            self.send_requests(now, call_number, out);
-        }
-    }
-
     pub(super) fn on_reply(
         &mut self,
         now: Time,
@@ -473,7 +432,7 @@ impl Gateway {
         out: &mut GatewayOutput<'_>,
     ) {
         let Some(call_number) = self.call_numbers_by_request.remove(&request_id) else {
-            return;
+            return self.on_probe_reply(now, request_id, body, out);
         };
         let Some(call) = self.pending_calls.get_mut(&call_number) else {
             return;
@@ -490,7 +449,7 @@ impl Gateway {
             Reply::Found { .. } | Reply::Committed { .. } | Reply::Page { .. } => true,
             // A transaction's rejection is recorded in the log, and a lost cut stays lost.
             Reply::Refused { .. } => !matches!(call.task, Task::Read(_)),
-            Reply::Conflict {} | Reply::Members { .. } => false,
+            Reply::Conflict {} | Reply::Members { .. } | Reply::Working { .. } => false,
         };
         // A later request is in flight and may still succeed.
         if !is_final && !is_from_latest_send {
@@ -499,6 +458,13 @@ impl Gateway {
         match (reply, &mut call.task) {
             (Reply::Found { items, locked: is_locked }, Task::Read(read)) => {
                 read.replies.insert(shard, (items, is_locked));
+                // Other copies of this request need no reply any more.
+                call.outstanding_requests.retain(|id, asked_shard| {
+                    if *asked_shard == shard {
+                        self.call_numbers_by_request.remove(id);
+                    }
+                    *asked_shard != shard
+                });
                 if read.replies.len() >= read.shard_count {
                     self.finish_round(now, call_number, out);
                 }

@@ -56,6 +56,9 @@ struct PageRequest {
 #[derive(Debug)]
 struct ActiveTransaction {
     requester: Requester,
+    /// Earlier requests for the same call. The client may have called several machines, which would
+    /// resend their requests in turn if only the newest counted as pending.
+    earlier_requesters: Vec<Requester>,
     client: ClientId,
     sequence: Sequence,
     age: u64,
@@ -184,6 +187,10 @@ impl HostedShard {
                 let reason = Bytes::from_static(refusal::WRONG_SHARD);
                 self.reply(requester, &Reply::Refused { reason }, requests);
             }
+            Ok(ShardRequest::Read { keys }) if keys.is_empty() => {
+                let reply = Reply::working(self.pending_request_ids(requester.machine));
+                self.reply(requester, &reply, requests);
+            }
             Ok(ShardRequest::Read { keys }) => self.begin_read(requester, keys, None, requests),
             Ok(ShardRequest::Seen { transaction, keys }) => {
                 self.begin_read(requester, keys, Some(transaction), requests);
@@ -209,6 +216,20 @@ impl HostedShard {
             // No machine of this version sends an undecodable request.
             Err(_) => {}
         }
+    }
+
+    /// The requests of the gateway on `machine` that have no reply yet.
+    fn pending_request_ids(&self, machine: NodeId) -> Vec<u64> {
+        self.active_transactions
+            .values()
+            .filter(|active| !active.has_replied)
+            .flat_map(|active| active.earlier_requesters.iter().chain([&active.requester]))
+            .chain(self.awaiting_recovery.iter().flatten().map(|(requester, _)| requester))
+            .chain(self.reads.values().map(|read| &read.requester))
+            .chain(self.scans.values().map(|scan| &scan.requester))
+            .filter(|requester| requester.machine == machine)
+            .map(|requester| requester.id)
+            .collect()
     }
 
     fn owns(&self, key: &[u8]) -> bool {
@@ -280,9 +301,10 @@ impl HostedShard {
         if let Some(active_transaction) =
             active_token.and_then(|token| self.active_transactions.get_mut(token))
         {
-            // A retry of the pending call: send the outcome to the newest request.
+            // A retry of the pending call: it gets the outcome too.
             if active_transaction.sequence == sequence {
-                active_transaction.requester = requester;
+                let earlier = core::mem::replace(&mut active_transaction.requester, requester);
+                active_transaction.earlier_requesters.push(earlier);
                 return;
             }
             return self.reply(requester, &Reply::Conflict {}, requests);
@@ -321,6 +343,7 @@ impl HostedShard {
         let work = work.collect();
         let active_transaction = ActiveTransaction {
             requester,
+            earlier_requesters: Vec::new(),
             client,
             sequence,
             age,
@@ -365,7 +388,7 @@ impl HostedShard {
         self.begin(active_transaction, work, requests);
     }
 
-    /// Replies to the machine that requested a transaction, at most once.
+    /// Replies to the machines that requested a transaction, at most once.
     fn reply_once(&mut self, token: Token, reply: &Reply, requests: &mut Vec<Request>) {
         let Some(active_transaction) = self
             .active_transactions
@@ -376,8 +399,11 @@ impl HostedShard {
         };
         active_transaction.has_replied = true;
         let requester = active_transaction.requester;
+        let earlier_requesters = core::mem::take(&mut active_transaction.earlier_requesters);
         self.tokens_by_client.remove(&active_transaction.client);
-        self.reply(requester, reply, requests);
+        for requester in core::iter::once(requester).chain(earlier_requesters) {
+            self.reply(requester, reply, requests);
+        }
     }
 
     /// Replies unless that was already done, and forgets the transaction.

@@ -218,29 +218,3 @@ fn a_cut_whose_coordinator_is_lost_for_good_does_not_hold_the_other_shards() {
     let (latency, timeout) = (responded_at.since(started_at), Limits::default().timeout);
     assert!(timeout / 4 < latency && latency < timeout, "{latency:?}");
 }
-
-/// Each retransmitted query would return the whole page.
-#[test]
-fn a_large_page_is_not_requested_again_while_possibly_in_flight() {
-    let requests_sent_with_delay = |delay| {
-        let mut cluster = Cluster::new(1, ShardOptions::default(), Duration::from_secs(2));
-        let cut_call = cluster.call(0, 1, &Operation::Cut {});
-        let (_, Outcome::Cut { cut, .. }) = cluster.await_response(cut_call) else {
-            panic!("no cut");
-        };
-        cluster.run_for(Duration::from_secs(1));
-        let (host_index, _) = cluster.hosts()[&NodeId(1)];
-        let gateway_index = (host_index + 1) % 3;
-        let [from, to] =
-            [gateway_index, host_index].map(|node_index| NodeId(node_index as u16 + 1));
-        cluster.world.distance(from, to, delay);
-        let requests_before = cluster.world.sent_of("Ask");
-        let page_call = cluster.call(gateway_index, 2, &scan_operation(cut, 1));
-        cluster.await_response(page_call);
-        cluster.world.sent_of("Ask") - requests_before
-    };
-    assert_eq!(
-        requests_sent_with_delay(MESSAGE_DELAY * 500),
-        requests_sent_with_delay(MESSAGE_DELAY)
-    );
-}

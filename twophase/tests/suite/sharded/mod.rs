@@ -204,7 +204,6 @@ fn any_machine_may_die_at_any_step() {
     assert!(longest_times.1 <= MESSAGE_DELAY * 12, "in doubt for {:?}", longest_times.1);
 }
 
-/// Few copies of a long write are sent, because they would fill a slow link.
 #[test]
 fn a_crash_delays_a_large_write_no_more_than_a_small_write() {
     let [key, ..] = one_key_per_shard();

@@ -86,62 +86,47 @@ fn large_write_call(client: ClientId) -> Call {
 
 const TRANSACTION: Transaction = Transaction { coordinator: NodeId(1), boot: Boot(1), sequence: 1 };
 
-/// On a link of 1 Mbit/s each request takes 1.6 s, and queues behind earlier ones.
-#[test]
-fn a_large_transaction_completes_over_a_slow_link() {
-    const REQUEST_TRANSFER_TIME: Duration = Duration::from_millis(1_600);
-    let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
-    let (mut requests, mut responses) = (Vec::new(), Vec::new());
-    let mut out = GatewayOutput { requests: &mut requests, responses: &mut responses };
-    let transaction = TRANSACTION;
-    let committed_reply = encode(&Reply::Committed { transaction });
-    let (mut now, mut link_free_at, mut sent_count) = (Time::ZERO, Time::ZERO, 0);
-    let mut arrivals = BTreeMap::new();
-    gateway.call(now, large_write_call(ClientId(1)), &mut out);
-    while out.responses.is_empty() {
-        for (id, _) in shard_requests(out.requests) {
-            link_free_at = link_free_at.max(now) + REQUEST_TRANSFER_TIME;
-            arrivals.insert(link_free_at, id);
-            sent_count += 1;
-        }
-        let next_deadline = gateway.next_deadline().expect("it waits for an answer");
-        let arrival =
-            arrivals.first_entry().filter(|first_arrival| *first_arrival.key() <= next_deadline);
-        if let Some((arrives_at, id)) = arrival.map(|first_arrival| first_arrival.remove_entry()) {
-            now = arrives_at;
-            gateway.on_reply(now, id, Some(committed_reply.clone()), &mut out);
-        } else {
-            now = next_deadline;
-            gateway.wake(now, &mut out);
-        }
+/// Lets the next timeout pass, and answers each probe with `reply`.
+fn answer_probes(gateway: &mut Gateway, reply: &Reply, out: &mut GatewayOutput<'_>) -> Time {
+    let now = gateway.next_deadline().expect("a call is pending");
+    gateway.wake(now, out);
+    for (id, request) in shard_requests(out.requests) {
+        assert_eq!(request, ShardRequest::Read { keys: Vec::new() });
+        gateway.on_reply(now, id, Some(encode(reply)), out);
     }
-    let outcome = encode(&Outcome::Committed { transaction });
-    assert_eq!(*out.responses, [(CallId(1), Answer::Done(outcome))]);
-    assert!(
-        now <= Time::ZERO + REQUEST_TRANSFER_TIME && sent_count <= 2,
-        "{sent_count} copies until {now}"
-    );
+    now
 }
 
-/// A machine that no longer hosts the shard drops the request.
 #[test]
-fn only_the_first_resend_of_a_large_transaction_is_prompt() {
+fn a_request_is_resent_only_if_its_shard_lacks_it() {
     let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
     let mut out = GatewayOutput { requests: &mut requests, responses: &mut responses };
-    gateway.call(Time::ZERO, large_write_call(ClientId(1)), &mut out);
-    let second_send_at = gateway.next_deadline().expect("it asks again");
-    assert_eq!(second_send_at, Time::ZERO + RESEND_TIMEOUT);
-    gateway.wake(second_send_at, &mut out);
-    assert_eq!(shard_requests(out.requests).len(), 2);
-    let third_send_at = gateway.next_deadline().expect("it asks again");
-    assert!(third_send_at > second_send_at + RESEND_TIMEOUT * 10, "{third_send_at}");
-    // The shard's host has crashed, and another machine has taken over.
-    let target_shard = shard_of(b"key", SHARD_COUNT);
-    gateway.on_shard_restarted(second_send_at, NodeId(3 - target_shard.0), &mut out);
+    for id in 1..=3 {
+        gateway.call(
+            Time::ZERO,
+            Call { id: CallId(id), ..large_write_call(ClientId(0)) },
+            &mut out,
+        );
+    }
+    let ids: Vec<u64> = shard_requests(out.requests).iter().map(|(id, _)| *id).collect();
+    gateway.wake(Time::ZERO + RESEND_TIMEOUT, &mut out);
+    assert_eq!(shard_requests(out.requests).len(), 1, "the calls share a probe");
+    answer_probes(&mut gateway, &Reply::working(ids.clone()), &mut out);
     assert_eq!(shard_requests(out.requests), []);
-    gateway.on_shard_restarted(second_send_at, target_shard, &mut out);
-    assert_eq!(shard_requests(out.requests).len(), 1);
+    answer_probes(&mut gateway, &Reply::working(vec![ids[2], ids[0]]), &mut out);
+    let resent = shard_requests(out.requests);
+    assert!(matches!(resent[..], [(_, ShardRequest::Transact { sequence: Sequence(2), .. })]));
+
+    let reply_of_0_1_3 = Reply::Found { items: Vec::new(), locked: false };
+    let now = answer_probes(&mut gateway, &reply_of_0_1_3, &mut out);
+    assert_eq!(shard_requests(out.requests).len(), 3);
+
+    let target_shard = shard_of(b"key", SHARD_COUNT);
+    gateway.on_shard_restarted(now, NodeId(3 - target_shard.0), &mut out);
+    assert_eq!(shard_requests(out.requests), []);
+    gateway.on_shard_restarted(now, target_shard, &mut out);
+    assert_eq!(shard_requests(out.requests).len(), 3);
 }
 
 /// The shard remembers one call per slot, so that a resent request is executed once.
@@ -171,8 +156,7 @@ fn a_write_without_a_session_holds_a_slot_until_it_has_a_result() {
     let [(request_id, 1, first_call_number), (_, 2, second_call_number)] = first_batch[..] else {
         panic!("they are two: {first_batch:?}");
     };
-    let now = gateway.next_deadline().expect("it asks again");
-    gateway.wake(now, &mut out);
+    let now = answer_probes(&mut gateway, &Reply::working(Vec::new()), &mut out);
     let resent_batch = sent_slots(&mut out);
     let [(_, 1, first_resent_number), (_, 2, second_resent_number)] = resent_batch[..] else {
         panic!("they are the same: {resent_batch:?}");
@@ -198,7 +182,7 @@ fn a_write_without_a_session_holds_a_slot_until_it_has_a_result() {
     );
 }
 
-/// On a slow link, the first reply arrives long before the reply to the newest request.
+/// A probe's reply may overtake the reply to a request.
 #[test]
 fn a_read_round_uses_the_first_reply_of_each_shard() {
     let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
@@ -215,12 +199,10 @@ fn a_read_round_uses_the_first_reply_of_each_shard() {
         let [(first_request_id, _), (second_request_id, _)] = sent_requests[..] else {
             panic!("round {round} does not begin anew in both shards: {sent_requests:?}");
         };
-        now = gateway.next_deadline().expect("it asks again");
-        gateway.wake(now, &mut out);
+        now = answer_probes(&mut gateway, &Reply::working(Vec::new()), &mut out);
         gateway.on_reply(now, first_request_id, Some(reply()), &mut out);
         assert_eq!(shard_requests(out.requests).len(), 2);
-        now = gateway.next_deadline().expect("it asks again");
-        gateway.wake(now, &mut out);
+        now = answer_probes(&mut gateway, &Reply::working(Vec::new()), &mut out);
         assert_eq!(shard_requests(out.requests).len(), 1, "the first shard has answered");
         assert!(out.responses.is_empty(), "half of it is no answer");
         gateway.on_reply(now, second_request_id, Some(reply()), &mut out);

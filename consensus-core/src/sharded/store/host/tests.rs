@@ -38,6 +38,32 @@ fn recovered_shard() -> HostedShard {
     hosted_shard
 }
 
+/// A request that is not listed is resent, and its reply may be a whole page.
+#[test]
+fn a_probe_lists_every_pending_request_of_its_machine() {
+    let mut hosted_shard = recovered_shard();
+    submit_from(&mut hosted_shard, NodeId(1), ClientId(9), 1, 2);
+    submit_from(&mut hosted_shard, NodeId(2), ClientId(9), 1, 77);
+    let cut = Transaction { coordinator: NodeId(1), boot: Boot(1), sequence: 1 };
+    let shard_requests = [
+        ShardRequest::Scan { cut, after: None, bytes: 1 << 20 },
+        ShardRequest::Read { keys: alloc::vec!["key".into()] },
+        ShardRequest::Read { keys: Vec::new() },
+    ];
+    let mut requests = Vec::new();
+    for (id, request) in (3..).zip(shard_requests) {
+        hosted_shard.on_request(
+            Requester { machine: NodeId(1), id },
+            kv::encode(&request),
+            &mut requests,
+        );
+    }
+    let Some(Request::Answer { id: 5, body, .. }) = requests.pop() else {
+        panic!("the probe has no reply");
+    };
+    assert_eq!(Reply::decode(body).map(Reply::into_working_ids), Ok(alloc::vec![2, 3, 4]));
+}
+
 /// With a new disk, a machine's boot number and call numbers start again.
 #[test]
 fn calls_from_a_new_disk_are_not_duplicates_of_calls_from_the_old_disk() {

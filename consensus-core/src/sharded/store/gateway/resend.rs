@@ -1,0 +1,105 @@
+//! Overdue replies: a timer sends a small probe, and a request is resent only on evidence of loss.
+//!
+//! The *probe* is a read of no keys. It follows the requests on the same stream, and the shard
+//! replies with the requests on which it is still working. Any other earlier request that has no
+//! reply by then has been lost, or its reply has. All calls share the probes of a shard.
+
+use super::{Gateway, GatewayOutput, PendingCall, RESEND_TIMEOUT, Reply, ShardRequest};
+use crate::{NodeId, Time, Wire as _, kv::encode, sharded::Request};
+use alloc::{collections::VecDeque, vec::Vec};
+use bytes::Bytes;
+
+/// The probes of one shard.
+#[derive(Debug, Default)]
+pub(super) struct Probes {
+    /// The ID and the send time of each unanswered probe, oldest first.
+    unanswered: VecDeque<(u64, Time)>,
+    last_sent_at: Option<Time>,
+}
+
+impl PendingCall {
+    /// The ID of the newest unanswered request to `shard`.
+    fn newest_request_to(&self, shard: NodeId) -> Option<u64> {
+        let requests = self.outstanding_requests.iter();
+        requests.filter(|(_, asked_shard)| **asked_shard == shard).map(|(id, _)| *id).max()
+    }
+}
+
+impl Gateway {
+    /// Probes the shards whose replies to a call are overdue.
+    pub(super) fn probe_shards(
+        &mut self,
+        now: Time,
+        call_number: u64,
+        out: &mut GatewayOutput<'_>,
+    ) {
+        let Some(call) = self.pending_calls.get(&call_number) else {
+            return;
+        };
+        for &shard in call.outstanding_requests.values() {
+            let probes = self.probes.entry(shard).or_default();
+            if probes.last_sent_at.is_some_and(|sent_at| now.since(sent_at) < RESEND_TIMEOUT) {
+                continue;
+            }
+            // The calls that preceded an older probe have timed out.
+            probes.unanswered.retain(|(_, sent_at)| now.since(*sent_at) < self.limits.timeout);
+            self.last_id += 1;
+            probes.unanswered.push_back((self.last_id, now));
+            probes.last_sent_at = Some(now);
+            let body = encode(&ShardRequest::Read { keys: Vec::new() });
+            out.requests.push(Request::Ask { shard, id: self.last_id, body });
+        }
+        self.schedule(call_number, now + RESEND_TIMEOUT);
+    }
+
+    /// If `probe_id` belongs to a probe, resends the requests that its reply shows to be lost.
+    pub(super) fn on_probe_reply(
+        &mut self,
+        now: Time,
+        probe_id: u64,
+        body: Option<Bytes>,
+        out: &mut GatewayOutput<'_>,
+    ) {
+        let has_probe = |probes: &Probes| probes.unanswered.iter().any(|(id, _)| *id == probe_id);
+        let Some((&shard, probes)) = self.probes.iter_mut().find(|(_, probes)| has_probe(probes))
+        else {
+            return;
+        };
+        probes.unanswered.retain(|(id, _)| *id > probe_id);
+        // A new incarnation has none of the requests, and a host of release 0.1.3 lists none.
+        let reply = body.and_then(|body| Reply::decode(body).ok());
+        let working_ids = reply.map(Reply::into_working_ids).unwrap_or_default();
+        let is_lost = |id| id < probe_id && working_ids.binary_search(&id).is_err();
+        self.resend_lost(now, shard, is_lost, out);
+    }
+
+    /// A new incarnation of `shard` has started, so the requests to the previous one are lost.
+    pub(in crate::sharded::store) fn on_shard_restarted(
+        &mut self,
+        now: Time,
+        shard: NodeId,
+        out: &mut GatewayOutput<'_>,
+    ) {
+        self.resend_lost(now, shard, |_| true, out);
+    }
+
+    fn resend_lost(
+        &mut self,
+        now: Time,
+        shard: NodeId,
+        is_lost: impl Fn(u64) -> bool,
+        out: &mut GatewayOutput<'_>,
+    ) {
+        let call_numbers: Vec<u64> = self
+            .pending_calls
+            .iter()
+            // A resend postpones the call's timer, so it must not keep an expired call alive.
+            .filter(|(_, call)| now.since(call.started_at) < self.limits.timeout)
+            .filter(|(_, call)| call.newest_request_to(shard).is_some_and(&is_lost))
+            .map(|(call_number, _)| *call_number)
+            .collect();
+        for call_number in call_numbers {
+            self.send_requests(now, call_number, out);
+        }
+    }
+}
