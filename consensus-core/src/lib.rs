@@ -211,6 +211,8 @@ pub use protocol::dependency::Dependency;
 pub use protocol::effects::{Early, Effects};
 pub use protocol::interface::{Input, Invariants, Protocol, RecoverError, Violation, digest};
 pub use protocol::options;
+#[doc(hidden)]
+pub use protocol::queue_progress;
 pub use protocol::rest;
 pub use protocol::timeouts::Timeouts;
 pub use protocol::unsynced::{Since, Unsynced};

@@ -72,16 +72,15 @@ pub struct Options {
     /// this value. For acknowledgements it doubles with each round, up to a factor of 64. Must not
     /// be zero. Default: 100 ms, well above a round trip with two disk writes.
     ///
-    /// Work larger than 16 KiB is resent after a longer timeout (see
-    /// [`vote_rounds`](Self::vote_rounds)), or when a lost connection is restored.
+    /// The timer sends a small reminder. Work is resent only to a participant that lacks it.
     #[doc(alias = "resend_timeout")]
     pub resend: Duration,
     /// Number of `Prepare` rounds without any response from a participant after which the
     /// transaction is aborted. The coordinator keeps waiting for participants that respond that
     /// they are still working. At least 1. Default: 10.
     ///
-    /// A `Prepare` with more than 16 KiB of work counts as half of these rounds, at most five. Its
-    /// timeout is that of so many rounds plus 1 ms per KiB.
+    /// A participant that is still voting on earlier transactions is not silent. It cannot respond
+    /// while it receives work, so its largest unanswered work adds rounds worth 4 ms per KiB.
     pub vote_rounds: u32,
     /// How long a prepared participant waits for the outcome before it inquires. Randomized between
     /// one and two times this value, and doubled with each round up to a factor of 64. Must not be
@@ -137,12 +136,6 @@ impl Default for Options {
         }
     }
 }
-
-/// Size in bytes above which work counts as large: its retransmissions can saturate a slow link.
-pub(crate) const LARGE_WORK_BYTES: usize = 16 << 10;
-/// Maximum number of rounds that one `Prepare` with large work counts as: half of the default
-/// `vote_rounds`.
-const LARGE_WORK_ROUNDS: u32 = 5;
 
 impl Options {
     /// Sets an option by its name and value in scenario files.
@@ -223,44 +216,6 @@ impl Config {
     #[doc(alias = "may_coordinate")]
     pub fn coordinates(&self) -> bool {
         self.options.coordinator.is_none_or(|node| node == self.node)
-    }
-
-    /// The number of vote rounds that a `Prepare` with `work_bytes` of work counts as.
-    pub(crate) fn vote_rounds_for_size(&self, work_bytes: usize) -> u32 {
-        match work_bytes > LARGE_WORK_BYTES {
-            // At most half, because a participant reports that it is still working only in response
-            // to a retransmission.
-            true => self.options.vote_rounds.div_ceil(2).min(LARGE_WORK_ROUNDS),
-            false => 1,
-        }
-    }
-
-    /// The retransmission timeout for a `Prepare` with `work_bytes` of work.
-    pub(crate) fn prepare_timeout(&self, work_bytes: usize) -> RangeInclusive<Duration> {
-        let base_timeout =
-            self.options.resend.saturating_mul(self.vote_rounds_for_size(work_bytes));
-        backoff(base_timeout.saturating_add(transit_time(work_bytes)), 0)
-    }
-
-    /// Like [`prepare_timeout`](Self::prepare_timeout), for a one-phase commit, which is resent
-    /// until the participant responds.
-    pub(crate) fn one_phase_timeout(
-        &self,
-        work_bytes: usize,
-        round: u32,
-    ) -> RangeInclusive<Duration> {
-        let transit_allowance = transit_time(work_bytes).saturating_mul(1 << round.min(3));
-        let resend_timeout = *backoff(self.options.resend, round).start();
-        let min_timeout = resend_timeout.saturating_add(transit_allowance);
-        min_timeout..=min_timeout.saturating_mul(2)
-    }
-}
-
-/// The transit time allowed for large work: 1 ms per KiB, as on an 8 Mbit/s link.
-const fn transit_time(work_bytes: usize) -> Duration {
-    match work_bytes > LARGE_WORK_BYTES {
-        true => Duration::from_millis((work_bytes >> 10) as u64),
-        false => Duration::ZERO,
     }
 }
 

@@ -77,7 +77,7 @@
 //! | participant | `Ended` | coordinator | 2 |
 //! | participant in doubt | `Inquire` | coordinator, then all participants | |
 //! | node that receives `Inquire` | `Decision`, or `Undecided` | participant in doubt | |
-//! | participant that is still working | `Undecided` | coordinator that resent `Prepare` | |
+//! | participant that is still working | `Undecided` | coordinator that sent a reminder | |
 //! | coordinator, participant | `Greet`, `Hello` | each other, once per incarnation and after a lost connection | |
 //!
 //! # Persistence rules
@@ -139,7 +139,7 @@
 //!   finished transactions to handle late messages, and discard those that are older.
 //! - An inquiry counts as a yes vote, in case the vote was lost.
 //! - Only unresponsive participants time out. A participant that is still working says so when
-//!   `Prepare` is resent, and the coordinator keeps waiting. An in-doubt participant does not ask
+//!   it is reminded, and the coordinator keeps waiting. An in-doubt participant does not ask
 //!   other participants while the coordinator responds that it is still collecting votes.
 //! - A participant that restarts before it votes is sent a new `Prepare` for its new incarnation.
 //! - Under presumed commit, a participant that voted no because it had restarted or was full must

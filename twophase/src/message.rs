@@ -12,6 +12,8 @@ use consensus_core::{
 pub(crate) const BUSY_REASON: &[u8] = b"busy";
 /// The reason in a no vote of a participant that has restarted since it was asked.
 pub(crate) const RESTARTED_REASON: &[u8] = b"restarted";
+/// The addressee of a `Prepare` that is repeated without its work. Incarnations start at 1.
+pub(crate) const NO_INCARNATION: Boot = Boot(0);
 
 /// A participant's vote.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -51,6 +53,9 @@ impl Field for Ballot {
 pub enum Message {
     /// First phase, from the coordinator: requests a vote. A participant that votes yes may later
     /// ask the other listed participants for the outcome.
+    ///
+    /// When a response is overdue, the coordinator sends a *reminder*: this message without work,
+    /// addressed to incarnation 0. [`Message::Hello`] in response shows that the work was lost.
     Prepare {
         /// The transaction ID.
         transaction: Transaction,

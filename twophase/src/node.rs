@@ -10,6 +10,8 @@ use alloc::collections::{BTreeMap, VecDeque};
 use consensus_core::{
     Boot, Effects, IgnoredInEq, Input, Lsn, NodeId, Protocol, RecoverError, Time,
     contract::atomic_commit::{Event, Request, Transaction},
+    queue_progress::CoordinatorProgress,
+    sorted::SortedMap,
 };
 
 /// One node of two-phase commit.
@@ -23,9 +25,10 @@ pub struct TwoPhase {
     pub(crate) local_messages: VecDeque<Message>,
     /// The newest known incarnation of each node.
     pub(crate) known_boots: BTreeMap<NodeId, Boot>,
+    pub(crate) coordinator_progress: IgnoredInEq<SortedMap<NodeId, CoordinatorProgress>>,
     pub(crate) counters: Counters,
-    /// This node's clock at the latest input. Used only for status reports, never for protocol
-    /// decisions.
+    /// This node's clock at the latest input. Used for status reports and to postpone timeouts.
+    /// Safety never depends on it.
     pub(crate) now: IgnoredInEq<Time>,
 }
 
@@ -61,6 +64,7 @@ impl Protocol for TwoPhase {
             participant: Participant::default(),
             local_messages: VecDeque::new(),
             known_boots: BTreeMap::from([(config.node(), boot)]),
+            coordinator_progress: IgnoredInEq(SortedMap::new()),
             counters: Counters::default(),
             now: IgnoredInEq::default(),
             config,
@@ -124,6 +128,8 @@ impl TwoPhase {
             Message::Prepare { transaction, work, participants, presumption, oldest_live } => {
                 if from == transaction.coordinator && from == oldest_live.coordinator {
                     self.forget_before(oldest_live);
+                    let progress = self.coordinator_progress.entry(from).or_default();
+                    progress.work.record(transaction, *self.now);
                     self.on_prepare(transaction, work, participants, presumption, effects);
                 } else {
                     self.counters.refused.foreign_transactions += 1;
@@ -137,6 +143,8 @@ impl TwoPhase {
                     && from == oldest_live.coordinator
                 {
                     self.forget_before(oldest_live);
+                    let progress = self.coordinator_progress.entry(from).or_default();
+                    progress.decisions.record(transaction, *self.now);
                 }
                 let resolves_probe = self.is_probe(transaction);
                 self.on_decision(transaction, outcome, presumption, effects);
@@ -155,6 +163,8 @@ impl TwoPhase {
             Message::CommitOnePhase { transaction, work, boot, oldest_live } => {
                 if from == transaction.coordinator && from == oldest_live.coordinator {
                     self.forget_before(oldest_live);
+                    let progress = self.coordinator_progress.entry(from).or_default();
+                    progress.work.record(transaction, *self.now);
                     self.on_commit_one_phase(transaction, work, boot, effects);
                 } else {
                     self.counters.refused.foreign_transactions += 1;
@@ -180,7 +190,10 @@ impl TwoPhase {
                 effects.send(from, Message::Hello { boot });
                 self.reset_inquiry_backoff(from, effects);
             }
-            Message::Hello { boot } => self.on_hello(from, boot, effects),
+            Message::Hello { boot } => {
+                self.on_hello(from, boot, effects);
+                self.resend_lost_work(from, effects);
+            }
         }
     }
 

@@ -3,7 +3,7 @@
 use crate::{
     Ballot, Message, Presumption, Record, Timer, TwoPhase,
     garbage::OldestRecord,
-    message::BUSY_REASON,
+    message::{BUSY_REASON, NO_INCARNATION},
     participant_state::{InDoubtState, Participant, ParticipantTransaction, RedoEntry, State},
     record::{is_read_only, read_only_redo, resource_redo},
 };
@@ -25,6 +25,15 @@ impl TwoPhase {
         effects: &mut Effects<Self>,
     ) {
         if let Some(participation) = self.participant.parts.get(&transaction) {
+            if let State::Committed { one_phase: true, is_applied: true, .. } = participation.state
+            {
+                return self.send_one_phase_outcome(
+                    transaction,
+                    Outcome::Commit,
+                    Bytes::new(),
+                    effects,
+                );
+            }
             return match participation.vote_to_repeat() {
                 Some(vote) => self.send_vote(transaction, vote, effects),
                 // Still working. The coordinator keeps waiting as long as it gets this response.
@@ -45,10 +54,12 @@ impl TwoPhase {
             // A late `Prepare`: the coordinator has already forgotten the transaction.
             return;
         }
-        if *addressed_boot != self.boot && !planted!(self.config, LatePrepare) {
+        if *addressed_boot == NO_INCARNATION
+            || (*addressed_boot != self.boot && !planted!(self.config, LatePrepare))
+        {
             // The request is addressed to another incarnation, and this one may have forgotten what
             // that one did with the transaction. Announce the current incarnation instead of
-            // voting.
+            // voting. The coordinator then sends the work again.
             let boot = self.boot;
             return self.send_or_queue_local(
                 transaction.coordinator,
@@ -425,7 +436,7 @@ impl ParticipantTransaction {
     /// The vote to repeat for a duplicate `Prepare`, or `None` if there is none yet.
     fn vote_to_repeat(&self) -> Option<Ballot> {
         match &self.state {
-            State::Working { .. } => None,
+            State::Working { .. } | State::Committed { one_phase: true, .. } => None,
             State::VotedNo { reason } => Some(Ballot::No(reason.clone())),
             State::Aborted { .. } => Some(Ballot::No(Bytes::from_static(b"aborted"))),
             State::ReadOnly => Some(Ballot::ReadOnly),

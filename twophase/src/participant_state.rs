@@ -95,6 +95,8 @@ pub(crate) struct InDoubtState {
     pub(crate) since: IgnoredInEq<Time>,
     /// Number of inquiry rounds.
     pub(crate) inquiry_rounds: u32,
+    /// When the inquiry timer last expired.
+    pub(crate) last_timeout_at: IgnoredInEq<Time>,
     /// Whether the coordinator has responded since the last inquiry that it is still collecting
     /// votes.
     pub(crate) is_coordinator_collecting: bool,

@@ -3,7 +3,7 @@
 use crate::{
     Message, Presumption, Record, Timer, TwoPhase,
     config::backoff,
-    coordinator::{LiveTransaction, Phase},
+    coordinator::{LiveTransaction, Phase, Wait},
     garbage::OldestRecord,
     participant_state::{InDoubtState, Participant, ParticipantTransaction, RedoEntry, State},
     record::is_read_only,
@@ -117,6 +117,7 @@ impl TwoPhase {
             token: None,
             inquiries: Vec::new(),
             retransmission_rounds: 0,
+            wait: IgnoredInEq(Wait::new(*self.now, transaction)),
             oldest_record,
             decided_or_begun_at: IgnoredInEq::default(),
         };

@@ -51,6 +51,16 @@ impl TwoPhase {
         else {
             return;
         };
+        let since = (*in_doubt_state.since).max(*in_doubt_state.last_timeout_at);
+        in_doubt_state.last_timeout_at = self.now;
+        let progress = self.coordinator_progress.get(&transaction.coordinator);
+        let progress = progress.copied().unwrap_or_default();
+        if progress.decisions.is_approaching(transaction, since) {
+            return self.schedule_inquiry(transaction, 0, effects);
+        }
+        // The coordinator's response may be queued behind the work that is still arriving. Another
+        // participant would abort the transaction if it were asked while its own work is queued.
+        let is_response_queued = progress.may_be_queued(transaction, since);
         // Restart the count while the coordinator is collecting votes: the other participants
         // cannot know more.
         in_doubt_state.inquiry_rounds =
@@ -75,7 +85,7 @@ impl TwoPhase {
             let waiting_for = self.waiting_for(transaction);
             effects.emit(Event::Blocked { transaction, waiting_for });
         }
-        self.inquire(transaction, inquiry_rounds > 1, effects);
+        self.inquire(transaction, inquiry_rounds > 1 && !is_response_queued, effects);
         // A coordinator does not always announce that it is reachable again, and a presumed abort
         // is sent only once. Frequent probes for one transaction detect its return on behalf of
         // thousands.

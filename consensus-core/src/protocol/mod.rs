@@ -7,6 +7,7 @@ pub(crate) mod dependency;
 pub(crate) mod effects;
 pub(crate) mod interface;
 pub mod options;
+pub mod queue_progress;
 pub mod rest;
 pub(crate) mod timeouts;
 pub(crate) mod unsynced;

@@ -1,16 +1,16 @@
 //! The first phase: begins a transaction, sends `Prepare` and counts the votes.
 
-use super::{Coordinator, LiveTransaction, Phase};
+use super::{Coordinator, LiveTransaction, Phase, Wait};
 use crate::{
     Ballot, Config, Message, Presumption, Record, Timer, TwoPhase,
-    config::{LARGE_WORK_BYTES, backoff},
+    config::backoff,
     garbage::OldestRecord,
     message::{BUSY_REASON, RESTARTED_REASON},
 };
-use alloc::{collections::BTreeSet, vec, vec::Vec};
+use alloc::{vec, vec::Vec};
 use bytes::Bytes;
 use consensus_core::{
-    Boot, Early, Effects, Lsn, NodeId, Token,
+    Boot, Early, Effects, IgnoredInEq, Lsn, NodeId, Token,
     contract::atomic_commit::{AbortReason, Event, Outcome, Reason, Transaction},
     sorted::NodeSet,
 };
@@ -52,6 +52,25 @@ fn rejection_reason(
     }
 }
 
+impl LiveTransaction {
+    /// Sends a `Prepare` to another node. Reminders take the same path, so they never overtake work.
+    pub(super) fn send_prepare(
+        &self,
+        to: NodeId,
+        message: Message,
+        effects: &mut Effects<TwoPhase>,
+    ) {
+        if self.presumption == Presumption::Commit {
+            // Wait until the `Collecting` record, which lists every participant, is durable.
+            effects.send(to, message);
+        } else {
+            // The boot number in the transaction ID is already durable, and a request does not bind
+            // its sender.
+            effects.send_early(to, message, Early::Authority(Lsn::ZERO));
+        }
+    }
+}
+
 impl TwoPhase {
     pub(crate) fn on_begin(
         &mut self,
@@ -75,101 +94,17 @@ impl TwoPhase {
             token: Some(token),
             inquiries: Vec::new(),
             retransmission_rounds: 0,
+            wait: IgnoredInEq(Wait::new(*self.now, transaction)),
             oldest_record: OldestRecord::NONE,
             decided_or_begun_at: self.now,
         };
         self.coordinator.live.insert(transaction, live_transaction);
-        self.arm_vote_timer(transaction, effects);
+        effects.set_timer(Timer::Votes(transaction), backoff(self.config.options().resend, 0));
         self.start_prepare(transaction, effects);
     }
 
-    fn arm_vote_timer(&self, transaction: Transaction, effects: &mut Effects<Self>) {
-        let work_bytes = self.largest_work_in_transit_bytes(transaction);
-        let live_transaction = self.coordinator.live.get(&transaction);
-        let timeout = match live_transaction.map(|live_transaction| &live_transaction.phase) {
-            Some(Phase::Delegated { .. }) => self.config.one_phase_timeout(work_bytes, 0),
-            _ => self.config.prepare_timeout(work_bytes),
-        };
-        effects.set_timer(Timer::Votes(transaction), timeout);
-    }
-
-    /// The size of the largest work that may be in transit. Zero if large work was lost with a
-    /// connection, because that participant is first sent a small `Greet`.
-    fn largest_work_in_transit_bytes(&self, transaction: Transaction) -> usize {
-        let Some(live_transaction) = self.coordinator.live.get(&transaction) else {
-            return 0;
-        };
-        let large_work_sizes = || live_transaction.phase.large_work_sizes(self.config.node());
-        match large_work_sizes().all(|(node, _)| self.known_boots.contains_key(&node)) {
-            true => large_work_sizes().map(|(_, work_bytes)| work_bytes).max().unwrap_or(0),
-            false => 0,
-        }
-    }
-
-    /// The transactions that wait for `node` to respond to large work.
-    fn transactions_awaiting_large_work(&self, node: NodeId) -> BTreeSet<Transaction> {
-        let own_id = self.config.node();
-        let awaits_node = |live_transaction: &LiveTransaction| {
-            live_transaction.phase.large_work_sizes(own_id).any(|(to, _)| to == node)
-        };
-        let live_transactions = self.coordinator.live.iter();
-        live_transactions
-            .filter(|(_, live_transaction)| awaits_node(live_transaction))
-            .map(|(transaction, _)| *transaction)
-            .collect()
-    }
-
-    /// Handles a lost connection. It does not count as a vote; timers retransmit in any case.
-    pub(crate) fn on_unreachable(&mut self, node: NodeId, effects: &mut Effects<Self>) {
-        // The peer may restart, so the next transaction first asks for its incarnation.
-        self.known_boots.remove(&node);
-        // The peer may also have restarted already, and its `Hello` may have been lost.
-        self.reset_inquiry_backoff(node, effects);
-        // Shorten the long retransmission timeouts of large work.
-        for transaction in self.transactions_awaiting_large_work(node) {
-            self.arm_vote_timer(transaction, effects);
-        }
-    }
-
-    /// Sends `Greet` to the participants whose large work was lost with a connection, and returns
-    /// whether there are any. The work is resent when they respond, so that a restored link is not
-    /// flooded with copies.
-    fn greet_disconnected_participants(
-        &mut self,
-        transaction: Transaction,
-        effects: &mut Effects<Self>,
-    ) -> bool {
-        let options = self.config.options();
-        let (resend_timeout, vote_rounds) = (options.resend, options.vote_rounds);
-        let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
-            return false;
-        };
-        let large_work_sizes = live_transaction.phase.large_work_sizes(self.config.node());
-        let recipients = large_work_sizes.map(|(node, _)| node);
-        let disconnected_nodes: Vec<_> =
-            recipients.filter(|node| !self.known_boots.contains_key(node)).collect();
-        let Some(node) = disconnected_nodes.first().copied() else {
-            return false;
-        };
-        live_transaction.retransmission_rounds =
-            live_transaction.retransmission_rounds.saturating_add(1);
-        let is_one_phase = matches!(live_transaction.phase, Phase::Delegated { .. });
-        let backoff_exponent =
-            if is_one_phase { live_transaction.retransmission_rounds } else { 0 };
-        if live_transaction.retransmission_rounds >= vote_rounds && !is_one_phase {
-            let reason = AbortReason::Timeout { node };
-            self.decide(transaction, Outcome::Abort, reason, effects);
-            return true;
-        }
-        for node in disconnected_nodes {
-            effects.send_early(node, Message::Greet {}, Early::Authority(Lsn::ZERO));
-        }
-        effects.set_timer(Timer::Votes(transaction), backoff(resend_timeout, backoff_exponent));
-        true
-    }
-
     /// Asks all participants to prepare, once the current incarnation of each is known.
-    fn start_prepare(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
+    pub(super) fn start_prepare(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
         let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
@@ -186,22 +121,11 @@ impl TwoPhase {
         let participants: Vec<_> =
             work.keys().map(|node| (*node, boot_of(node).unwrap_or_default())).collect();
         let work = core::mem::take(work);
-        let own_id = self.config.node();
-        let has_large_work =
-            work.iter().any(|(node, work)| *node != own_id && work.len() > LARGE_WORK_BYTES);
-        if has_large_work {
-            // The timer and the round count so far belong to the handshake, which has a shorter
-            // timeout.
-            live_transaction.retransmission_rounds = 0;
-        }
         if self.config.options().one_phase
             && let [(to, boot)] = participants[..]
             && let Some(work) = work.get(&to).cloned()
         {
             live_transaction.phase = Phase::Delegated { to, boot, work };
-            if has_large_work {
-                self.arm_vote_timer(transaction, effects);
-            }
             return self.delegate(transaction, effects);
         }
         live_transaction.phase = Phase::Collecting {
@@ -221,23 +145,21 @@ impl TwoPhase {
                 effects.persist(Record::Collecting { transaction, participants: participant_ids }),
             );
         }
-        if has_large_work {
-            self.arm_vote_timer(transaction, effects);
-        }
         self.send_prepares(transaction, None, effects);
     }
 
     /// Sends `Prepare` to the participants that have not voted, or only to `sole_recipient`.
-    fn send_prepares(
+    pub(super) fn send_prepares(
         &mut self,
         transaction: Transaction,
         sole_recipient: Option<NodeId>,
         effects: &mut Effects<Self>,
     ) {
         let oldest_live = self.coordinator.oldest_live();
-        let Some(live_transaction) = self.coordinator.live.get(&transaction) else {
+        let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
+        live_transaction.wait.behind = self.coordinator.newest_transaction;
         let (own_id, presumption) = (self.config.node(), live_transaction.presumption);
         let Phase::Collecting { participants, missing, .. } = &live_transaction.phase else {
             return;
@@ -252,88 +174,13 @@ impl TwoPhase {
                 presumption,
                 oldest_live,
             };
+            self.coordinator.reminders.remove(&(*node, transaction));
             if *node == own_id {
                 self.local_messages.push_back(message);
-            } else if presumption == Presumption::Commit {
-                // Wait until the `Collecting` record, which lists every participant, is durable.
-                effects.send(*node, message);
             } else {
-                // The boot number in the transaction ID is already durable, and a request does not
-                // bind its sender.
-                effects.send_early(*node, message, Early::Authority(Lsn::ZERO));
+                self.coordinator.progress.entry(*node).or_default().on_work_sent(transaction, work);
+                live_transaction.send_prepare(*node, message, effects);
             }
-        }
-    }
-
-    pub(crate) fn on_vote_timeout(
-        &mut self,
-        transaction: Transaction,
-        effects: &mut Effects<Self>,
-    ) {
-        if self.greet_disconnected_participants(transaction, effects) {
-            return;
-        }
-        let max_rounds = self.config.options().vote_rounds;
-        let work_bytes = self.largest_work_in_transit_bytes(transaction);
-        let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
-            return;
-        };
-        let elapsed_rounds = match live_transaction.phase {
-            Phase::Delegated { .. } => 1,
-            _ => self.config.vote_rounds_for_size(work_bytes),
-        };
-        // Count only rounds in which a participant was silent. The participants decide how long
-        // their work may take.
-        let (silent_node, all_working) = match &mut live_transaction.phase {
-            Phase::Collecting { missing, working, .. } => {
-                let working = core::mem::take(working);
-                let silent_node = missing.keys().find(|node| !working.contains(node));
-                (silent_node.copied(), silent_node.is_none())
-            }
-            _ => (None, false),
-        };
-        live_transaction.retransmission_rounds = match all_working {
-            true => 0,
-            false => live_transaction.retransmission_rounds.saturating_add(elapsed_rounds),
-        };
-        let has_timed_out = live_transaction.retransmission_rounds >= max_rounds;
-        match &mut live_transaction.phase {
-            Phase::Greeting { work } if has_timed_out => {
-                let is_boot_unknown = |node: &&NodeId| !self.known_boots.contains_key(node);
-                let node = work.keys().find(is_boot_unknown).copied().unwrap_or_default();
-                self.abort_before_prepare(transaction, AbortReason::Timeout { node }, effects);
-            }
-            Phase::Greeting { .. } => {
-                self.start_prepare(transaction, effects);
-                self.arm_vote_timer(transaction, effects);
-            }
-            Phase::Collecting { missing, yes_voters, .. } if has_timed_out => {
-                let node = silent_node.unwrap_or_default();
-                if planted!(self.config, SilenceIsConsent) {
-                    yes_voters.extend(core::mem::take(missing).keys().copied());
-                    self.decide(transaction, Outcome::Commit, AbortReason::None, effects);
-                } else {
-                    self.decide(
-                        transaction,
-                        Outcome::Abort,
-                        AbortReason::Timeout { node },
-                        effects,
-                    );
-                }
-            }
-            Phase::Collecting { .. } => {
-                self.send_prepares(transaction, None, effects);
-                self.arm_vote_timer(transaction, effects);
-            }
-            // The coordinator cannot time out: the participant may already have committed.
-            Phase::Delegated { .. } => {
-                let timeout = self
-                    .config
-                    .one_phase_timeout(work_bytes, live_transaction.retransmission_rounds);
-                effects.set_timer(Timer::Votes(transaction), timeout);
-                self.delegate(transaction, effects);
-            }
-            Phase::Decided { .. } => {}
         }
     }
 
@@ -346,8 +193,7 @@ impl TwoPhase {
         effects: &mut Effects<Self>,
     ) {
         self.count_vote(from, transaction, vote, boot, effects);
-        // Count the vote first, so that `on_hello` does not resend the large work that this vote
-        // answers.
+        // Count the vote first, so that `on_hello` does not resend the work that this vote answers.
         self.on_hello(from, boot, effects);
     }
 
@@ -359,6 +205,7 @@ impl TwoPhase {
         boot: Boot,
         effects: &mut Effects<Self>,
     ) {
+        let was_reminded = self.on_work_answered(from, transaction);
         let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             // The transaction is forgotten. A prepared participant will inquire, quoting the
             // presumption from its `Prepare`.
@@ -396,6 +243,8 @@ impl TwoPhase {
                     self.decide(transaction, Outcome::Commit, AbortReason::None, effects);
                 }
             }
+            // The only participant has decided, and its `Ended` has not arrived.
+            Phase::Delegated { .. } if was_reminded => self.delegate(transaction, effects),
             // A late vote does not change the decision, which is sent to the participant anyway.
             Phase::Decided { .. } | Phase::Greeting { .. } | Phase::Delegated { .. } => {}
         }
@@ -404,6 +253,7 @@ impl TwoPhase {
     /// Notes that a participant responded to a repeated `Prepare` with `Undecided`: it is still
     /// working.
     pub(crate) fn on_working(&mut self, from: NodeId, transaction: Transaction) {
+        self.on_work_answered(from, transaction);
         let live_transaction = self.coordinator.live.get_mut(&transaction);
         if let Some(Phase::Collecting { missing, working, .. }) =
             live_transaction.map(|live_transaction| &mut live_transaction.phase)
@@ -415,11 +265,6 @@ impl TwoPhase {
 
     /// Records a peer's incarnation. If it is new, resumes the transactions that depend on it.
     pub(crate) fn on_hello(&mut self, from: NodeId, boot: Boot, effects: &mut Effects<Self>) {
-        let lost_transactions = match self.known_boots.get(&from) {
-            Some(known_boot) if boot <= *known_boot => return,
-            Some(_) => BTreeSet::new(),
-            None => self.transactions_awaiting_large_work(from),
-        };
         let known_boot = self.known_boots.entry(from).or_insert(Boot(0));
         if boot <= *known_boot {
             return;
@@ -436,25 +281,14 @@ impl TwoPhase {
         for transaction in waiting_transactions {
             self.start_prepare(transaction, effects);
         }
-        self.resend_prepares(from, boot, &lost_transactions, effects);
-        for transaction in lost_transactions {
-            self.delegate(transaction, effects);
-            self.arm_vote_timer(transaction, effects);
-        }
+        self.resend_prepares(from, boot, effects);
         self.inquire_after_coordinator_restart(from, boot, effects);
         self.abort_abandoned(from, boot, effects);
     }
 
     /// Resends `Prepare` to a participant that restarted before its vote arrived, because the new
-    /// incarnation knows the request only if it is in its log. Also resends it for
-    /// `lost_transactions`, whose work was lost with the connection.
-    fn resend_prepares(
-        &mut self,
-        node: NodeId,
-        boot: Boot,
-        lost_transactions: &BTreeSet<Transaction>,
-        effects: &mut Effects<Self>,
-    ) {
+    /// incarnation knows the request only if it is in its log.
+    fn resend_prepares(&mut self, node: NodeId, boot: Boot, effects: &mut Effects<Self>) {
         let mut pending_prepares = Vec::new();
         for (transaction, live_transaction) in self.coordinator.live.iter_mut() {
             // One-phase commits are excluded: the older incarnation's response may still be in
@@ -463,15 +297,14 @@ impl TwoPhase {
                 && missing.contains_key(&node)
                 && let Some((_, addressed_boot)) =
                     participants.iter_mut().find(|(participant, _)| *participant == node)
-                && (*addressed_boot < boot || lost_transactions.contains(transaction))
+                && *addressed_boot < boot
             {
-                let sole_recipient = (*addressed_boot >= boot).then_some(node);
-                *addressed_boot = boot.max(*addressed_boot);
-                pending_prepares.push((*transaction, sole_recipient));
+                *addressed_boot = boot;
+                pending_prepares.push(*transaction);
             }
         }
-        for (transaction, sole_recipient) in pending_prepares {
-            self.send_prepares(transaction, sole_recipient, effects);
+        for transaction in pending_prepares {
+            self.send_prepares(transaction, Some(node), effects);
         }
     }
 

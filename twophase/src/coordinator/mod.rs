@@ -3,16 +3,20 @@
 mod first_phase;
 mod inquiry;
 mod one_phase;
+mod resend;
 mod second_phase;
 
-use crate::{Presumption, config::LARGE_WORK_BYTES, garbage::OldestRecord};
-use alloc::vec::Vec;
+pub(crate) use resend::Wait;
+
+use crate::{Presumption, garbage::OldestRecord};
+use alloc::{collections::BTreeSet, vec::Vec};
 use bytes::Bytes;
 use consensus_core::{
     Boot, IgnoredInEq, NodeId, Time, Token,
     contract::atomic_commit::{AbortReason, Outcome, Transaction},
     sorted::{NodeSet, SequenceMap, SortedMap},
 };
+use resend::ParticipantProgress;
 
 /// The state of the coordinator role.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -23,6 +27,9 @@ pub(crate) struct Coordinator {
     pub(crate) live: SequenceMap<Transaction, LiveTransaction>,
     /// Outcomes of finished transactions, retained only for client inquiries.
     pub(crate) retained_outcomes: SequenceMap<Transaction, (Outcome, AbortReason)>,
+    /// The unanswered reminders of the transactions that wait for votes, by recipient.
+    reminders: BTreeSet<(NodeId, Transaction)>,
+    progress: IgnoredInEq<SortedMap<NodeId, ParticipantProgress>>,
 }
 
 /// A transaction that the coordinator has not forgotten yet.
@@ -37,6 +44,7 @@ pub(crate) struct LiveTransaction {
     pub(crate) inquiries: Vec<Token>,
     /// Number of retransmission rounds of `Prepare` or of the decision.
     pub(crate) retransmission_rounds: u32,
+    pub(crate) wait: IgnoredInEq<Wait>,
     /// The oldest record that this transaction depends on.
     pub(crate) oldest_record: OldestRecord,
     /// When the transaction was decided or, until then, when it began. For status reports.
@@ -75,29 +83,20 @@ impl LiveTransaction {
     }
 }
 
-impl Phase {
-    /// The nodes other than `own_id` that were sent large work and have not responded, each with the
-    /// size of its work.
-    fn large_work_sizes(&self, own_id: NodeId) -> impl Iterator<Item = (NodeId, usize)> {
-        let (two_phase_work, one_phase_work) = match self {
-            Self::Collecting { missing, .. } => (Some(missing), None),
-            Self::Delegated { to, work, .. } => (None, Some((*to, work.len()))),
-            Self::Greeting { .. } | Self::Decided { .. } => (None, None),
-        };
-        let two_phase_work = two_phase_work.into_iter().flatten();
-        let work = two_phase_work.map(|(node, work)| (*node, work.len()));
-        let work = work.chain(one_phase_work);
-        work.filter(move |(node, work_bytes)| *node != own_id && *work_bytes > LARGE_WORK_BYTES)
-    }
-}
-
 impl Coordinator {
     pub(crate) const fn new(node: NodeId, boot: Boot) -> Self {
         Self {
             newest_transaction: transaction_lower_bound(node, boot),
             live: SequenceMap::new(),
             retained_outcomes: SequenceMap::new(),
+            reminders: BTreeSet::new(),
+            progress: IgnoredInEq(SortedMap::new()),
         }
+    }
+
+    fn has_begun(&self, transaction: Transaction) -> bool {
+        transaction.coordinator == self.newest_transaction.coordinator
+            && transaction <= self.newest_transaction
     }
 
     fn next_transaction(&self) -> Transaction {

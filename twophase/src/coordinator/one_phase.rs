@@ -1,7 +1,7 @@
 //! One-phase commit at the coordinator, which delegates the decision to the only participant.
 
 use super::Phase;
-use crate::{Message, Timer, TwoPhase};
+use crate::{Message, TwoPhase};
 use bytes::Bytes;
 use consensus_core::{
     Early, Effects, Lsn, NodeId,
@@ -11,10 +11,12 @@ use consensus_core::{
 impl TwoPhase {
     pub(super) fn delegate(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
         let oldest_live = self.coordinator.oldest_live();
-        let live_transaction = self.coordinator.live.get(&transaction);
-        if let Some(Phase::Delegated { to, boot, work }) =
-            live_transaction.map(|live_transaction| &live_transaction.phase)
+        if let Some(live_transaction) = self.coordinator.live.get_mut(&transaction)
+            && let Phase::Delegated { to, boot, work } = &live_transaction.phase
         {
+            live_transaction.wait.behind = self.coordinator.newest_transaction;
+            self.coordinator.reminders.remove(&(*to, transaction));
+            self.coordinator.progress.entry(*to).or_default().on_work_sent(transaction, work);
             let (to, boot, work) = (*to, *boot, work.clone());
             let message = Message::CommitOnePhase { transaction, work, boot, oldest_live };
             if to == self.config.node() {
@@ -34,6 +36,7 @@ impl TwoPhase {
         reason: Bytes,
         effects: &mut Effects<Self>,
     ) {
+        self.on_work_answered(from, transaction);
         let live_transaction = self.coordinator.live.get(&transaction);
         let Some(Phase::Delegated { to, .. }) =
             live_transaction.map(|live_transaction| &live_transaction.phase)
@@ -47,7 +50,7 @@ impl TwoPhase {
             Outcome::Commit => AbortReason::None,
             Outcome::Abort => AbortReason::VotedNo { node: from, reason },
         };
-        effects.cancel_timer(Timer::Votes(transaction));
+        self.stop_reminding(transaction, effects);
         self.notify_client(transaction, outcome, &reason, effects);
         self.forget(transaction, outcome, reason);
     }

@@ -1,7 +1,7 @@
 //! The second phase: logs and sends the decision, collects acknowledgements, and forgets the
 //! transaction.
 
-use super::{LiveTransaction, Phase};
+use super::{LiveTransaction, Phase, Wait};
 use crate::{Message, Presumption, Record, Timer, TwoPhase, config::backoff};
 use alloc::vec;
 use consensus_core::{
@@ -51,7 +51,8 @@ impl TwoPhase {
             Phase::Decided { outcome, reason: reason.clone(), unacknowledged: recipients.clone() };
         live_transaction.retransmission_rounds = 0;
         live_transaction.decided_or_begun_at = self.now;
-        effects.cancel_timer(Timer::Votes(transaction));
+        *live_transaction.wait = Wait::new(*self.now, self.coordinator.newest_transaction);
+        self.stop_reminding(transaction, effects);
         // The gate holds the response and the messages until a forced record is durable.
         self.write_decision(transaction, outcome, &recipients, effects);
         self.notify_client(transaction, outcome, &reason, effects);
@@ -172,6 +173,10 @@ impl TwoPhase {
         transaction: Transaction,
         effects: &mut Effects<Self>,
     ) {
+        if self.coordinator.has_begun(transaction) {
+            let progress = self.coordinator.progress.entry(from).or_default();
+            progress.acknowledgements.record(transaction, *self.now);
+        }
         let live_transaction = self.coordinator.live.get_mut(&transaction);
         let Some(Phase::Decided { unacknowledged, .. }) =
             live_transaction.map(|live_transaction| &mut live_transaction.phase)
@@ -211,11 +216,28 @@ impl TwoPhase {
         let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
-        live_transaction.retransmission_rounds =
-            live_transaction.retransmission_rounds.saturating_add(1);
+        let Phase::Decided { unacknowledged, .. } = &live_transaction.phase else {
+            return;
+        };
+        let Wait { since, behind } = *live_transaction.wait;
+        live_transaction.wait.since = *self.now;
+        let is_queued = |node: &NodeId| {
+            self.coordinator.progress.get(node).is_some_and(|peer| {
+                peer.votes.is_approaching(behind, since)
+                    || peer.acknowledgements.is_approaching(transaction, since)
+            })
+        };
+        let overdue: NodeSet = unacknowledged.iter().filter(|node| !is_queued(node)).collect();
+        if !overdue.is_empty() {
+            live_transaction.wait.behind = self.coordinator.newest_transaction;
+            live_transaction.retransmission_rounds =
+                live_transaction.retransmission_rounds.saturating_add(1);
+        }
         let timeout = backoff(self.config.options().resend, live_transaction.retransmission_rounds);
         effects.set_timer(Timer::Acknowledgements(transaction), timeout);
-        self.send_decision(transaction, None, effects);
+        for node in overdue.iter() {
+            self.send_decision(transaction, Some(node), effects);
+        }
     }
 
     /// Forgets a decided transaction. The presumption is the correct response to any participant

@@ -46,6 +46,12 @@ fn slow_cluster() -> Cluster {
     cluster
 }
 
+fn fast_cluster() -> Cluster {
+    let mut cluster = cluster(3, &Options::default());
+    cluster.keeps_history = true;
+    cluster
+}
+
 fn run_until(cluster: &mut Cluster, condition: impl Fn(&Cluster) -> bool) {
     while !condition(cluster) {
         assert!(cluster.advance(Time::ZERO + Duration::from_secs(600)), "no progress");
@@ -57,7 +63,7 @@ fn work_messages_sent(cluster: &Cluster) -> usize {
     let messages = cluster.sent.iter().map(|(.., message)| message);
     messages
         .filter(|message| {
-            matches!(message, Message::Prepare { .. } | Message::CommitOnePhase { .. })
+            matches!(message, Message::Prepare { work, .. } | Message::CommitOnePhase { work, .. } if !work.is_empty())
         })
         .count()
 }
@@ -71,27 +77,57 @@ fn outcomes(cluster: &Cluster) -> Vec<Outcome> {
     outcomes.collect()
 }
 
-/// Each transaction's work takes a second to transmit. Retransmissions would delay the next
-/// transaction, until none commits.
+/// The queue outlasts the vote deadline several times.
 #[test]
-fn consecutive_large_transactions_commit_over_a_slow_link() {
+fn a_burst_commits_over_a_slow_link_without_copies() {
     for participants in [&[2][..], &[2, 3]] {
-        let mut cluster = slow_cluster();
-        for round in 1..=10 {
-            let (token, work) = (Token(round), large_work(participants));
-            let begin_request = Request::Begin { token, work };
-            let previous_outcome_count = outcomes(&cluster).len();
-            cluster.ask(1, begin_request);
-            run_until(&mut cluster, |c| outcomes(c).len() > previous_outcome_count);
+        for (count, work_bytes) in [(250, 16_000), (2, 2 << 20)] {
+            let mut cluster = slow_cluster();
+            let work = Bytes::from(vec![7; work_bytes]);
+            for token in (1..).map(Token).take(count) {
+                let work = participants.iter().map(|node| (NodeId(*node), work.clone())).collect();
+                cluster.ask(1, Request::Begin { token, work });
+            }
+            cluster.run(Duration::from_secs(5));
+            assert_eq!(outcomes(&cluster), vec![Outcome::Commit; count]);
+            assert_eq!(work_messages_sent(&cluster), count * participants.len());
         }
-        assert_eq!(outcomes(&cluster), [Outcome::Commit; 10]);
-        assert_eq!(work_messages_sent(&cluster), 10 * participants.len());
     }
 }
 
 #[test]
-fn large_work_is_resent_once() {
-    let mut cluster = cluster(3, &Options::default());
+fn work_is_not_resent_to_a_slow_resource() {
+    for participants in [&[2][..], &[2, 3]] {
+        let mut cluster = fast_cluster();
+        cluster.silent = vec![2];
+        cluster.ask(1, Request::Begin { token: Token(1), work: large_work(participants) });
+        cluster.run(Duration::from_secs(30));
+        assert_eq!(outcomes(&cluster), []);
+        assert_eq!(work_messages_sent(&cluster), participants.len());
+    }
+}
+
+#[test]
+fn one_lost_message_costs_one_timeout() {
+    for participants in [&[2][..], &[2, 3]] {
+        for (is_response_lost, refusing) in [(false, vec![]), (true, vec![]), (true, vec![2])] {
+            let mut cluster = fast_cluster();
+            let outcome = if refusing.is_empty() { Outcome::Commit } else { Outcome::Abort };
+            cluster.refusing = refusing;
+            cluster.ask(1, Request::Begin { token: Token(1), work: large_work(participants) });
+            if is_response_lost {
+                cluster.deliver_to(2);
+            }
+            cluster.network.retain(|(_, to, _)| *to == 3);
+            cluster.run(Options::default().resend + Duration::from_millis(5));
+            assert_eq!(outcomes(&cluster), [outcome]);
+        }
+    }
+}
+
+#[test]
+fn work_is_not_resent_to_a_silent_participant() {
+    let mut cluster = fast_cluster();
     let (token, work) = (Token(1), large_work(&[2, 3]));
     cluster.ask(1, Request::Begin { token, work });
     while cluster.answer(1).is_none() {
@@ -99,13 +135,9 @@ fn large_work_is_resent_once() {
     }
     let reason = AbortReason::Timeout { node: NodeId(2) };
     assert_eq!(cluster.answer(1), Some((Outcome::Abort, reason)));
-    let messages_to_node_2 = cluster.network.iter().filter(|(_, to, _)| *to == 2);
-    let prepare_messages =
-        messages_to_node_2.filter(|(.., message)| matches!(message, Message::Prepare { .. }));
-    assert_eq!(prepare_messages.count(), 2);
+    assert_eq!(work_messages_sent(&cluster), 2);
 }
 
-/// The participant is greeted until it responds, and gets the work then.
 #[test]
 fn large_work_is_resent_when_a_lost_connection_is_restored() {
     let disconnected_node = NodeId(2);
@@ -123,18 +155,6 @@ fn large_work_is_resent_when_a_lost_connection_is_restored() {
         // The work takes 1,050 ms on the wire.
         assert!(cluster.now < Time::ZERO + Duration::from_millis(1_300));
     }
-}
-
-/// The vote was in flight when the connection was lost.
-#[test]
-fn large_work_is_not_resent_to_a_participant_that_votes() {
-    let mut cluster = cluster(3, &Options::default());
-    let (token, work) = (Token(1), large_work(&[2, 3]));
-    cluster.ask(1, Request::Begin { token, work });
-    cluster.deliver_to(2);
-    cluster.input(1, Input::Unreachable(NodeId(2)));
-    cluster.deliver_to(1);
-    assert!(cluster.network.iter().all(|(_, to, _)| *to == 3));
 }
 
 /// Each transaction stays in memory until its client gets a response or gives up.
