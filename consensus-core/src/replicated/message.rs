@@ -120,7 +120,9 @@ impl<G: Wire, O: Wire> Wire for Message<G, O> {
             Self::Own(message) | Self::ToHosted(message) | Self::FromHosted { message, .. } => {
                 message.class()
             }
-            Self::Snapshot { .. } if self.envelope().is_some() => Class::Log,
+            Self::Snapshot { part, .. } if self.envelope().is_some() => {
+                Envelope::decode(part.clone()).map_or(Class::Log, |envelope| envelope.class())
+            }
             Self::Snapshot { .. } | Self::SnapshotWanted { .. } => Class::Bulk,
         }
     }

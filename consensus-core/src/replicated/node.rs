@@ -305,10 +305,7 @@ impl<H: Hosting> Replicated<H> {
         message: MessageOf<H>,
         effects: &mut Effects<Self>,
     ) {
-        // Forwarded messages and responses to probes depend on no local record.
-        let send_message =
-            &mut |to, message| effects.send_early(to, message, Early::Authority(Lsn::ZERO));
-        let Some((from, message)) = self.router.receive(from, message, send_message) else {
+        let Some((from, message)) = self.router.receive(from, message, effects) else {
             return;
         };
         match message {

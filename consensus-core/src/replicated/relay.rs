@@ -3,19 +3,20 @@
 //! The group keeps its leader while a majority reaches it, even if the leader cannot reach a
 //! machine that every transaction needs. A machine whose messages get no response therefore probes
 //! the peer, directly and through each other machine. While only a relayed probe succeeds, a copy
-//! of each message takes that path. A peer that is down costs only the probes.
+//! of each message takes that path. A peer that is down costs only the probes. Probes overtake
+//! queued messages, so a full link is not taken for a broken one.
 //!
 //! Relaying can only duplicate and reorder messages, which every protocol tolerates.
 
 use super::Message;
-use crate::{NodeId, Time, Wire, codec, kv::encode, sorted::SortedMap};
+use crate::{
+    Early, Effects, Lsn, NodeId, Protocol, Time, Wire, codec, kv::encode, sorted::SortedMap,
+};
 use bytes::Bytes;
 use core::time::Duration;
 
 /// Messages that are closer together than this count as one attempt to reach a peer.
 const ATTEMPT_GAP: Duration = Duration::from_millis(90);
-/// Probing starts with this attempt. Fewer prove little, because some messages need no response.
-const ATTEMPTS_BEFORE_PROBING: u8 = 4;
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A message between the machines `from` and `to`, which a third machine may forward.
@@ -40,8 +41,8 @@ pub(super) enum Envelope {
 
 codec! {
     Envelope version 1 {
-        1 since 1 Log => Probe { from, to },
-        2 since 1 Log => ProbeResponse { from, to },
+        1 since 1 Control => Probe { from, to },
+        2 since 1 Control => ProbeResponse { from, to },
         3 since 1 Log => Payload { from, to, message },
     }
 }
@@ -53,33 +54,29 @@ impl Envelope {
 }
 
 /// The state of the link to one peer.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Link {
-    /// Attempts since the peer's last message.
-    unanswered_attempts: u8,
-    last_attempt_at: Time,
+    /// When the first message since the peer's last one was sent.
+    unanswered_since: Option<Time>,
     next_probe_at: Time,
-    /// Whether the latest probe has no response yet.
-    is_probing: bool,
     /// Whether the peer has used a relay since the latest probe.
     is_peer_relaying: bool,
     relay: Option<NodeId>,
+    /// The message that accompanied the unanswered probe. It is repeated as soon as a relay is found,
+    /// because its sender may have backed off for many seconds.
+    stranded_message: Option<Bytes>,
 }
 
 impl Link {
     /// Counts an outgoing message, and returns whether to send probes with it.
-    fn count_attempt(&mut self, now: Time) -> bool {
-        if now.since(self.last_attempt_at) >= ATTEMPT_GAP {
-            (self.unanswered_attempts, self.last_attempt_at) =
-                (self.unanswered_attempts.saturating_add(1), now);
-        }
+    fn count_attempt(&mut self, now: Time, expects_response: bool) -> bool {
+        let is_retry =
+            expects_response && now.since(*self.unanswered_since.get_or_insert(now)) >= ATTEMPT_GAP;
         // While a relay is in use, probes detect both its failure and the link's recovery.
-        let is_link_suspect = self.unanswered_attempts >= ATTEMPTS_BEFORE_PROBING
-            || self.relay.is_some()
-            || self.is_peer_relaying;
+        let is_link_suspect = is_retry || self.relay.is_some() || self.is_peer_relaying;
         let is_probe_due = is_link_suspect && now >= self.next_probe_at;
         if is_probe_due {
-            (self.is_probing, self.next_probe_at) = (true, now + PROBE_INTERVAL);
+            self.next_probe_at = now + PROBE_INTERVAL;
             self.is_peer_relaying = false;
         }
         is_probe_due
@@ -114,7 +111,8 @@ impl Router {
         {
             let relay = link.relay;
             // A deferrable message, such as an acknowledgement, expects no response.
-            if !message.can_wait() && link.count_attempt(now) {
+            if link.count_attempt(now, !message.can_wait()) {
+                link.stranded_message = Some(encode(&message));
                 for peer in self.links.keys() {
                     send_message(*peer, Envelope::Probe { from, to }.to_message());
                 }
@@ -133,14 +131,16 @@ impl Router {
         &mut self,
         sender: NodeId,
         message: Message<G, O>,
-        send_message: &mut dyn FnMut(NodeId, Message<G, O>),
+        effects: &mut Effects<impl Protocol<Message = Message<G, O>>>,
     ) -> Option<(NodeId, Message<G, O>)> {
+        // Forwarded messages and responses to probes depend on no local record.
+        let no_record = Early::Authority(Lsn::ZERO);
         let Some(envelope) = message.envelope() else {
             // The group's messages may still arrive over a link that is cut in one direction.
             if message.is_outer()
                 && let Some(link) = self.links.get_mut(&sender)
             {
-                link.unanswered_attempts = 0;
+                link.unanswered_since = None;
             }
             return Some((sender, message));
         };
@@ -152,7 +152,7 @@ impl Router {
         if to != self.node {
             // Forward only once, so that no envelope can circulate.
             if relay.is_none() && self.links.contains_key(&to) {
-                send_message(to, message);
+                effects.send_early(to, message, no_record);
             }
             return None;
         }
@@ -160,14 +160,25 @@ impl Router {
         match envelope {
             Envelope::Probe { .. } => {
                 let response = Envelope::ProbeResponse { from: to, to: from };
-                send_message(sender, response.to_message());
+                effects.send_early(sender, response.to_message(), no_record);
                 None
             }
             Envelope::ProbeResponse { .. } => {
                 // The fastest relay wins, but the direct link overrides it however slow it is.
-                if link.is_probing || relay.is_none() {
-                    (link.relay, link.is_probing, link.unanswered_attempts) = (relay, false, 0);
+                let stranded_message = link.stranded_message.take();
+                if stranded_message.is_none() && relay.is_some() {
+                    return None;
                 }
+                if let Some(message) = stranded_message
+                    && relay.is_some()
+                    && relay != link.relay
+                {
+                    let payload = Envelope::Payload { from: to, to: from, message };
+                    // Unlike other envelopes, this one may depend on a record that is not durable yet.
+                    effects.send(sender, payload.to_message());
+                }
+                link.relay = relay;
+                link.unanswered_since = None;
                 None
             }
             Envelope::Payload { message, .. } => {

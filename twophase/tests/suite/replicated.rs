@@ -329,6 +329,28 @@ fn transactions_commit_with_any_one_link_cut() {
     }
 }
 
+/// The only participant decides, so the coordinator waits for it with a growing back-off.
+#[test]
+fn a_lone_transaction_finds_a_relay_at_its_first_timeout() {
+    let mut scenario = Scenario::with_replicas(3);
+    assert!(
+        scenario.commits_within([FIRST_PARTICIPANT, SECOND_PARTICIPANT], Duration::from_secs(1))
+    );
+    let coordinator = scenario.coordinator;
+    scenario.world.cut(coordinator, FIRST_PARTICIPANT);
+    scenario.world.cut(FIRST_PARTICIPANT, coordinator);
+    scenario.outcomes.clear();
+    let deadline = scenario.world.now() + Duration::from_millis(300);
+    let work = vec![(FIRST_PARTICIPANT, "food".into())];
+    scenario.request(coordinator, Request::Begin { token: Token(2), work });
+    while scenario.world.next().is_some_and(|next_event_at| next_event_at <= deadline) {
+        scenario.step();
+    }
+    assert_eq!(scenario.outcomes.get(&FIRST_PARTICIPANT), Some(&Outcome::Commit));
+    let status = scenario.world.protocol(coordinator).map(consensus_core::Protocol::status);
+    assert_eq!(status.and_then(|status| status.hosted).map(|hosted| hosted.live), Some(0));
+}
+
 /// The next coordinator does not know about the calls that wait on this machine.
 #[test]
 fn a_machine_reports_that_it_no_longer_coordinates() {
