@@ -33,14 +33,13 @@ pub struct Options {
     /// When a proposer abandons its ballot. Default: [`GiveUp::QuorumLost`].
     #[doc(alias = "give_up_policy")]
     pub give_up: GiveUp,
-    /// Number of attempts (new rounds and retransmissions) after which a request ends as
+    /// Number of attempts (new rounds and timeouts) after which a request ends as
     /// `Undecided`. At least 1. Default: `None`, retry until the request is cancelled.
     #[doc(alias = "attempts_max")]
     pub attempts: Option<u32>,
     /// Retransmission timeout, randomized between one and two times this value. Must not be zero.
-    /// Default: 100 ms, well above a round trip with two disk writes. For a value larger than 16
-    /// KiB, the timeout grows by 1 ms per KiB and doubles with each retransmission, up to a factor
-    /// of 8.
+    /// Default: 100 ms, well above a round trip with two disk writes. The timer sends a small probe,
+    /// and a request is resent only if that probe is answered first.
     #[doc(alias = "resend_timeout")]
     pub resend: Duration,
     /// How long a read that found an accepted but possibly unchosen value waits for the proposer

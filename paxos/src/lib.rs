@@ -151,6 +151,7 @@ mod reader;
 mod reclaim;
 mod record;
 mod recovery;
+mod resend;
 mod slots;
 mod status;
 mod sticky;

@@ -5,6 +5,7 @@ use crate::{
     proposer::{LocalResponse, Proposal},
     reader::{Read, Report},
     reclaim::ReclaimCursor,
+    resend::{LOSS_PROBE_READ_NUMBER, LossDetector},
     slots::{SlotId, Slots},
     status::{Counters, Status},
     sticky::{PROBE_READ_NUMBER, StickyNegotiation},
@@ -17,10 +18,6 @@ use consensus_core::{
     hashed::HashedMap,
     sorted::SortedSet,
 };
-use core::time::Duration;
-
-/// Size in bytes above which a value counts as large: its retransmissions can saturate a slow link.
-pub(crate) const LARGE_VALUE_BYTES: usize = 16 << 10;
 
 /// One node of single-decree Paxos, for any number of instances.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -47,6 +44,7 @@ pub struct Paxos {
     /// Peers that have sent nothing since their connection was lost or, in thrifty mode, since they
     /// failed to respond to a request. A thrifty proposer prefers the other peers.
     pub(crate) silent_peers: SortedSet<NodeId>,
+    pub(crate) loss_detector: LossDetector,
     /// The last proposal or read number allocated in this incarnation.
     pub(crate) last_operation_number: u64,
     pub(crate) sticky_negotiation: StickyNegotiation,
@@ -118,6 +116,7 @@ impl Protocol for Paxos {
             pending_requests: HashedMap::new(),
             unsynced_responses: Unsynced::new(last_lsn),
             silent_peers: SortedSet::new(),
+            loss_detector: LossDetector::default(),
             last_operation_number: 0,
             sticky_negotiation: StickyNegotiation::default(),
             round_zero_proposal_numbers: VecDeque::new(),
@@ -203,6 +202,9 @@ impl Paxos {
             Message::Report { read, .. } if read.number == PROBE_READ_NUMBER => {
                 self.on_probe_response(from, read);
             }
+            Message::Report { read, .. } if read.number == LOSS_PROBE_READ_NUMBER => {
+                self.on_loss_probe_answered(from, read, effects);
+            }
             Message::Query { key, read } => self.on_query(from, key, read, effects),
             Message::Report { key: _, read, version, accepted, chosen } => {
                 let report = Report { version, accepted, chosen };
@@ -271,31 +273,5 @@ impl Paxos {
     /// Whether the limit on proposals and reads in flight is reached.
     pub(crate) fn is_at_capacity(&self) -> bool {
         self.proposal_slots.len() + self.reads.len() >= self.config.options().running_max
-    }
-
-    /// Sets the retransmission timer for a request that has been resent `retransmission_count` times. `value_bytes` is
-    /// the size of the value in the request or its responses.
-    pub(crate) fn set_retransmit_timer(
-        &self,
-        timer: Timer,
-        value_bytes: usize,
-        retransmission_count: u32,
-        effects: &mut Effects<Self>,
-    ) {
-        let options = self.config.options();
-        // In thrifty mode, the first attempt reaches only a minimal quorum and the retry goes to
-        // all peers, so do not delay that retry.
-        let is_first_thrifty_attempt = options.thrifty && retransmission_count == 0;
-        let timeout = match value_bytes > LARGE_VALUE_BYTES && !is_first_thrifty_attempt {
-            true => {
-                // The first copy may still be in transit. Allow 1 ms per KiB, as on an 8 Mbit/s
-                // link.
-                let transit_time = Duration::from_millis((value_bytes >> 10) as u64);
-                let timeout = options.resend.saturating_add(transit_time);
-                timeout.saturating_mul(1 << retransmission_count.min(3))
-            }
-            false => options.resend,
-        };
-        effects.set_timer(timer, timeout..=timeout.saturating_mul(2));
     }
 }

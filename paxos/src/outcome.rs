@@ -3,7 +3,7 @@
 
 use crate::{
     GiveUp, Message, Paxos, Timer,
-    node::{LARGE_VALUE_BYTES, PendingOperation},
+    node::PendingOperation,
     proposer::{OWN_BALLOT_AUTHORITY, Phase, Proposal},
     slots::SlotId,
 };
@@ -82,7 +82,7 @@ impl Paxos {
         }
     }
 
-    /// Handles overdue responses by resending the request to all peers that have not responded. If
+    /// Handles overdue responses by probing the peers that have not responded. If
     /// any acceptor has rejected the ballot, abandons it instead, because the remaining acceptors
     /// may be down.
     pub(crate) fn on_resend(&mut self, proposal_number: u64, effects: &mut Effects<Self>) {
@@ -109,32 +109,11 @@ impl Paxos {
             return self.start_phase1(slot, effects);
         }
         proposal.attempt_count = proposal.attempt_count.saturating_add(1);
-        proposal.retransmission_count.0 = proposal.retransmission_count.0.saturating_add(1);
-        let (contacted_peers, responders) = (proposal.contacted_peers, proposal.responders());
-        self.mark_silent_peers(contacted_peers, responders);
-        self.resend_to(slot, |_| true, effects);
-        self.arm_resend_timer(slot, effects);
-    }
-
-    /// Starts a new ballot for each proposal of a large value that cannot reach a phase 2 quorum
-    /// without the silent peers. The value may have been lost with a connection, and its
-    /// retransmission timeout is long. A `Prepare` is small and is retransmitted sooner.
-    fn restart_stalled_proposals(&mut self, effects: &mut Effects<Self>) {
-        let quorums = self.config.quorums();
-        let members = quorums.members();
-        let is_stuck = |proposal: &Proposal| {
-            let Phase::Accepting { value, .. } = &proposal.phase else {
-                return false;
-            };
-            let has_accepted = |node| proposal.accepted_by.has(members, node);
-            let usable_acceptors = members
-                .iter()
-                .filter(|node| has_accepted(*node) || !self.silent_peers.contains(node));
-            value.len() > LARGE_VALUE_BYTES && usable_acceptors.count() < quorums.phase2_size()
-        };
-        for slot in self.proposals_where(is_stuck) {
-            self.start_phase1(slot, effects);
-        }
+        let position = proposal.request_position;
+        let contacted_peers = proposal.contacted_peers;
+        let responders = proposal.responders();
+        self.on_request_overdue(proposal_number, position, contacted_peers, responders, effects);
+        self.set_resend_timer(Timer::Resend(proposal_number), effects);
     }
 
     /// Handles a peer that may be down. A thrifty proposer that has sent it a request immediately
@@ -143,7 +122,6 @@ impl Paxos {
         self.silent_peers.insert(node);
         self.sticky_negotiation.on_unreachable(node);
         self.skip_turns_of(node, effects);
-        self.restart_stalled_proposals(effects);
         if !self.config.options().thrifty {
             return;
         }
@@ -157,7 +135,7 @@ impl Paxos {
 
     /// Sends this phase's request to the peers that have not granted it and that satisfy
     /// `is_recipient`.
-    fn resend_to(
+    pub(crate) fn resend_to(
         &mut self,
         slot: SlotId,
         is_recipient: impl Fn(NodeId) -> bool,
@@ -180,7 +158,9 @@ impl Paxos {
             Phase::Waiting => return,
         };
         for node in members.others(self.config.node()) {
-            if !responders.has(members, node) && is_recipient(node) {
+            let has_responded =
+                responders.has(members, node) || proposal.rejected_by.has(members, node);
+            if !has_responded && is_recipient(node) {
                 proposal.contacted_peers.add(members, node);
                 effects.send_early(node, message.clone(), OWN_BALLOT_AUTHORITY);
             }
@@ -297,6 +277,7 @@ impl Paxos {
     ) -> Option<Box<Proposal>> {
         let proposal = self.slots[slot].proposal.take()?;
         self.proposal_slots.remove(&proposal.number);
+        self.loss_detector.end_request(proposal.number);
         for (token, _) in &proposal.waiters {
             self.pending_requests.remove(token);
         }

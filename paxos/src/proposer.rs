@@ -17,7 +17,7 @@ use crate::{
 use alloc::{boxed::Box, vec::Vec};
 use bytes::Bytes;
 use consensus_core::{
-    Ballot, Early, Effects, IgnoredInEq, Lsn, NodeId, Tally, Token,
+    Ballot, Early, Effects, Lsn, NodeId, Tally, Token,
     contract::register::{Event, Instance, Reason, Version},
 };
 
@@ -70,12 +70,12 @@ pub(crate) struct Proposal {
     pub(crate) contacted_peers: Tally,
     /// The acceptors that have rejected this ballot.
     pub(crate) rejected_by: Tally,
-    /// Number of rounds started plus retransmissions.
+    /// Number of rounds started plus timeouts.
     pub(crate) attempt_count: u32,
     /// Number of ballots abandoned.
     pub(crate) preemption_count: u32,
-    /// Number of retransmissions in this phase. Affects only the next timeout.
-    pub(crate) retransmission_count: IgnoredInEq<u32>,
+    /// The position of this phase's request among the probes. See `resend.rs`.
+    pub(crate) request_position: u64,
 }
 
 impl Proposal {
@@ -225,7 +225,7 @@ impl Paxos {
             rejected_by: Tally::EMPTY,
             attempt_count: 0,
             preemption_count: 0,
-            retransmission_count: IgnoredInEq(0),
+            request_position: 0,
         };
         // Replacing a proposal would leave its requests without a response.
         let replaced_proposal = self.slots[slot].proposal.replace(Box::new(proposal));
@@ -259,7 +259,6 @@ impl Paxos {
         };
         proposal.ballot = ballot;
         proposal.attempt_count += 1;
-        proposal.retransmission_count.0 = 0;
         proposal.rejected_by = Tally::EMPTY;
         proposal.phase = Phase::Preparing { promised: Tally::EMPTY, highest_acceptance: None };
         self.counters.rounds += 1;
@@ -272,7 +271,6 @@ impl Paxos {
                 &Message::Prepare { instance, ballot },
                 effects,
             );
-            self.arm_resend_timer(slot, effects);
         }
         self.on_local_verdict(slot, version, ballot, verdict, effects);
     }
@@ -301,22 +299,10 @@ impl Paxos {
         }
         if let Some(proposal) = self.slots.proposal_mut(slot) {
             proposal.contacted_peers = contacted_peers;
+            proposal.request_position = self.loss_detector.begin_request(proposal.number);
+            let timer = Timer::Resend(proposal.number);
+            self.set_resend_timer(timer, effects);
         }
-    }
-
-    /// Sets the retransmission timer for this phase's request.
-    pub(crate) fn arm_resend_timer(&self, slot: SlotId, effects: &mut Effects<Self>) {
-        let Some(proposal) = self.slots.proposal(slot) else {
-            return;
-        };
-        let value_bytes = match &proposal.phase {
-            Phase::Accepting { value, .. } => value.len(),
-            // Promises carry the accepted value, which is the value that a repair proposes.
-            Phase::Preparing { .. } if proposal.is_repair => proposal.value.len(),
-            Phase::Preparing { .. } | Phase::Waiting => 0,
-        };
-        let timer = Timer::Resend(proposal.number);
-        self.set_retransmit_timer(timer, value_bytes, proposal.retransmission_count.0, effects);
     }
 
     pub(crate) fn on_promise(
@@ -384,14 +370,12 @@ impl Paxos {
             proposal.accepted_by = Tally::EMPTY;
         }
         proposal.phase = Phase::Accepting { value: value.clone(), is_unconstrained };
-        proposal.retransmission_count.0 = 0;
         let (version, ballot) = (proposal.version, proposal.ballot);
         let instance = self.slots[slot].instance(version);
         let verdict = self.accept_local(slot, &instance, ballot, &value, effects);
         if !matches!(verdict, Verdict::Superseded { .. }) {
             let message = Message::Accept { instance, ballot, value };
             self.send_phase_request(slot, promised_by, &message, effects);
-            self.arm_resend_timer(slot, effects);
         }
         self.on_local_verdict(slot, version, ballot, verdict, effects);
     }

@@ -51,14 +51,6 @@ pub(crate) struct Report {
     pub(crate) chosen: bool,
 }
 
-impl Report {
-    /// The size of the reported value.
-    fn value_len(&self) -> usize {
-        let accepted = self.accepted.as_ref();
-        accepted.map_or(0, |(_, acceptance)| acceptance.value.len())
-    }
-}
-
 /// A read in flight.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Read {
@@ -71,6 +63,8 @@ pub(crate) struct Read {
     responders: Tally,
     reports: Vec<(NodeId, Report)>,
     attempt_count: u32,
+    /// The position of this round's request among the probes. See `resend.rs`.
+    request_position: u64,
     /// The value found may not be chosen, and the read is waiting for its proposer to finish.
     is_awaiting_proposer: bool,
     /// A local proposal is completing the value found.
@@ -127,6 +121,7 @@ impl Paxos {
             responders: Tally::EMPTY,
             reports: Vec::new(),
             attempt_count: 0,
+            request_position: 0,
             is_awaiting_proposer: false,
             is_repairing: false,
         };
@@ -145,6 +140,7 @@ impl Paxos {
             return;
         };
         read.id.round += 1;
+        read.request_position = self.loss_detector.begin_request(read_number);
         read.chosen_floor = read.chosen_floor.max(chosen_floor);
         read.responders = Tally::EMPTY;
         read.reports.clear();
@@ -162,8 +158,7 @@ impl Paxos {
             read.contacted_peers = contacted_peers;
         }
         let report = self.local_report(&key);
-        // Estimate the size of the peers' reports from the local one.
-        self.set_retransmit_timer(Timer::Ask(read_number), report.value_len(), 0, effects);
+        self.set_resend_timer(Timer::Ask(read_number), effects);
         if effects.last() > effects.durable() {
             // The local report may include state that is not yet durable, so count it later.
             self.unsynced_responses
@@ -351,27 +346,34 @@ impl Paxos {
             self.give_up_read(read_number, effects);
             return;
         }
-        let members = self.config.quorums().members();
         let read = self.reads.get_mut(&read_number).expect("it was there");
         read.attempt_count = read.attempt_count.saturating_add(1);
-        let (key, read_id) = (read.key.clone(), read.id);
-        let (contacted_peers, responders) = (read.contacted_peers, read.responders);
-        let retransmission_count = read.attempt_count.saturating_sub(1);
-        for node in members.others(self.config.node()) {
-            if !responders.has(members, node) {
-                read.contacted_peers.add(members, node);
-                let (key, read) = (key.clone(), read_id);
-                effects.send_early(node, Message::Query { key, read }, OWN_BALLOT_AUTHORITY);
-            }
-        }
-        self.mark_silent_peers(contacted_peers, responders);
-        let value_bytes = self.local_report(&key).value_len();
-        self.set_retransmit_timer(
-            Timer::Ask(read_number),
-            value_bytes,
-            retransmission_count,
+        let Read { request_position, contacted_peers, responders, .. } = *read;
+        self.on_request_overdue(
+            read_number,
+            request_position,
+            contacted_peers,
+            responders,
             effects,
         );
+        self.set_resend_timer(Timer::Ask(read_number), effects);
+    }
+
+    /// Sends the query of a read's current round to `node`, unless that node has responded.
+    pub(crate) fn resend_query(
+        &mut self,
+        read_number: u64,
+        node: NodeId,
+        effects: &mut Effects<Self>,
+    ) {
+        let members = self.config.quorums().members();
+        if let Some(read) = self.reads.get_mut(&read_number)
+            && !read.responders.has(members, node)
+        {
+            read.contacted_peers.add(members, node);
+            let message = Message::Query { key: read.key.clone(), read: read.id };
+            effects.send_early(node, message, OWN_BALLOT_AUTHORITY);
+        }
     }
 
     /// Restarts the reads whose repair was superseded by version `newer_version`. The version
@@ -459,6 +461,7 @@ impl Paxos {
     fn remove_read(&mut self, read_number: u64, effects: &mut Effects<Self>) -> Option<Read> {
         let read = self.reads.remove(&read_number)?;
         self.pending_requests.remove(&read.token);
+        self.loss_detector.end_request(read_number);
         if let Some(read_numbers) = self.read_numbers_by_key.get_mut(&read.key) {
             read_numbers.retain(|other_number| *other_number != read_number);
             if read_numbers.is_empty() {

@@ -7,7 +7,6 @@ use consensus_core::{
     contract::register::{Event, Instance, Reason, Request, Version},
 };
 use paxos::{Config, Message, Options, Record, Timer};
-use std::time::Duration;
 
 /// A rejection carries the ballot to outrank, so one loss suffices to catch up.
 #[test]
@@ -26,6 +25,13 @@ fn a_rejected_proposer_outranks_immediately() {
     assert_eq!(consensus_core::Protocol::status(&cluster[1].protocol).rounds, 2);
 }
 
+/// Fires the timer of node 1, and lets node 2 answer the probe.
+fn time_out_and_probe(cluster: &mut Cluster) {
+    assert!(cluster.fire_timer(1, Timer::Resend));
+    cluster.deliver(1, 2, "Query");
+    cluster.deliver(2, 1, "Report");
+}
+
 /// Lost messages are sent again, and repeats of everything do no harm [Lamport01 §2.1: messages can
 /// be duplicated and lost].
 #[test]
@@ -33,71 +39,52 @@ fn a_lossy_network_only_delays() {
     let mut cluster = cluster(3);
     let token = cluster.propose(1, "x");
     cluster.network.clear();
-    assert!(cluster.fire_timer(1, Timer::Resend));
+    time_out_and_probe(&mut cluster);
     cluster.deliver(1, 2, "Prepare");
     cluster.take_message(2, 1, "Promise");
-    assert!(cluster.fire_timer(1, Timer::Resend));
+    time_out_and_probe(&mut cluster);
     let duplicate = cluster.deliver(1, 2, "Prepare");
     cluster.receive(1, 2, duplicate);
     cluster.deliver(2, 1, "Promise");
     cluster.take_message(1, 2, "Accept");
-    assert!(cluster.fire_timer(1, Timer::Resend));
+    time_out_and_probe(&mut cluster);
     let duplicate = cluster.deliver(1, 2, "Accept");
     cluster.receive(1, 2, duplicate);
     cluster.take_message(2, 1, "Accepted");
-    assert!(cluster.fire_timer(1, Timer::Resend));
+    time_out_and_probe(&mut cluster);
     cluster.settle();
     assert_eq!(cluster.chosen_value(1, token), Some(&b"x"[..]));
     assert!(cluster[1].timers.is_empty(), "nothing is left to wait for");
 }
 
-/// How often node 1 retransmits within ten seconds without a response.
-fn count_retransmissions(cluster: &mut Cluster, make_timer: fn(u64) -> Timer) -> u32 {
-    let (mut elapsed, mut retransmission_count) = (Duration::ZERO, 0);
-    loop {
-        let timeout = cluster[1].timers.values().next();
-        elapsed += *timeout.expect("it waits for responses").start();
-        if elapsed > Duration::from_secs(10) {
-            return retransmission_count;
-        }
-        assert!(cluster.fire_timer(1, make_timer));
-        retransmission_count += 1;
+/// The probes that were sent before a copy prove nothing about that copy.
+#[test]
+fn a_lost_value_is_resent_once_however_many_timeouts_pass() {
+    let mut cluster = cluster(2);
+    let token = cluster.propose(1, "x");
+    cluster.deliver(1, 2, "Prepare");
+    cluster.deliver(2, 1, "Promise");
+    cluster.take_message(1, 2, "Accept");
+    for _ in 0..20 {
+        assert!(cluster.fire_timer(1, Timer::Resend));
     }
-}
-
-/// 1 MiB takes a second on a link of 8 Mbit/s, and copies of it would keep the link busy.
-#[test]
-fn a_large_value_is_rarely_retransmitted() {
-    let mut cluster = cluster(3);
-    let value = "x".repeat(1 << 20);
-    let token = cluster.propose(1, &value);
-    cluster.deliver(1, 2, "Prepare");
-    cluster.deliver(2, 1, "Promise");
-    assert_eq!(count_retransmissions(&mut cluster, Timer::Resend), 3);
     cluster.settle();
-    assert!(cluster.chosen_value(1, token) == Some(value.as_bytes()));
-    cluster.read(1);
-    assert_eq!(count_retransmissions(&mut cluster, Timer::Ask), 3);
+    assert_eq!(cluster.chosen_value(1, token), Some(&b"x"[..]));
+    let accepts = cluster.sent.iter().filter(|(.., sent)| matches!(sent, Message::Accept { .. }));
+    assert_eq!(accepts.count(), 2);
 }
 
-/// The messages in flight are lost with the connection, and a long value would be retransmitted
-/// late.
 #[test]
-fn a_long_proposal_that_needs_a_lost_node_restarts() {
-    let mut cluster = cluster(3);
-    let token = cluster.propose(1, &"x".repeat(1 << 20));
-    cluster.deliver(1, 2, "Prepare");
-    cluster.deliver(2, 1, "Promise");
-    cluster.input(1, Input::Unreachable(NodeId(3)));
-    assert!(!cluster.has_message(1, 2, "Prepare"), "node 2 may accept it yet");
-    cluster.input(1, Input::Unreachable(NodeId(2)));
+fn overdue_operations_share_one_probe() {
+    let mut cluster = cluster(2);
+    let tokens = [(); 50].map(|()| cluster.read(1));
     cluster.network.clear();
-    assert_eq!(count_retransmissions(&mut cluster, Timer::Resend), 100);
-    cluster.deliver(1, 2, "Prepare");
-    cluster.deliver(2, 1, "Promise");
-    assert_eq!(count_retransmissions(&mut cluster, Timer::Resend), 3, "the value is long");
+    for number in 1..=50 {
+        cluster.expire(1, Timer::Ask(number));
+    }
+    assert_eq!(cluster.network.len(), 1);
     cluster.settle();
-    assert!(cluster.chosen_value(1, token).is_some());
+    assert!(tokens.iter().all(|token| cluster.event_for(1, *token).is_some()));
 }
 
 /// Attempts are unbounded unless a limit is configured.
