@@ -29,7 +29,8 @@ pub struct Options {
     pub coordinator: Option<NodeId>,
     /// How long a coordinator waits for votes before it aborts. Must not be zero. Default: 1 s. The
     /// work is sent only once and must arrive within this time: 1 MiB takes 0.9 s on a 10 Mbit/s
-    /// link.
+    /// link. In quorum mode, the wait starts again while the participants that have not voted are
+    /// still voting on earlier transactions.
     #[doc(alias = "vote_timeout")]
     pub votes: Duration,
     /// The maximum message delay, including the disk write that the message waits for. **Classic

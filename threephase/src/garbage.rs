@@ -119,8 +119,8 @@ impl ThreePhase {
         }
         if !is_orphan {
             // The coordinator will either announce that it is finished, or come back in a new
-            // incarnation.
-            if transaction.coordinator != own_id {
+            // incarnation. Its next transaction shows both, so an idle cluster need not poll.
+            if self.unreachable.contains(&transaction.coordinator) {
                 effects.send(transaction.coordinator, Message::Greet {});
             }
         } else if let Some(coordinator_boot) = coordinator_boot

@@ -189,6 +189,7 @@ mod named_options;
 mod node;
 mod participant;
 mod participant_state;
+mod queues;
 mod quorum_termination;
 mod record;
 mod recovery;

@@ -4,12 +4,14 @@ use crate::{
     Config, Message, Record,
     coordinator::Coordinator,
     participant_state::Participant,
+    queues::PeerProgress,
     status::{Counters, Status},
 };
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use consensus_core::{
     Boot, Early, Effects, IgnoredInEq, Input, Lsn, NodeId, Protocol, RecoverError, Time,
     contract::atomic_commit::{Event, Outcome, Request, Transaction},
+    sorted::SortedMap,
 };
 
 /// One node of three-phase commit.
@@ -25,9 +27,10 @@ pub struct ThreePhase {
     pub(crate) known_boots: BTreeMap<NodeId, Boot>,
     /// The nodes that were reported unreachable and have not been heard from since.
     pub(crate) unreachable: BTreeSet<NodeId>,
+    pub(crate) peer_progress: IgnoredInEq<SortedMap<NodeId, PeerProgress>>,
     pub(crate) counters: Counters,
-    /// This node's clock at the latest input. Used only for status reports, never for protocol
-    /// decisions.
+    /// This node's clock at the latest input. Used for status reports and to postpone timeouts.
+    /// Safety never depends on it.
     pub(crate) now: IgnoredInEq<Time>,
 }
 
@@ -63,6 +66,7 @@ impl Protocol for ThreePhase {
             local_messages: VecDeque::new(),
             known_boots: BTreeMap::from([(config.node(), boot)]),
             unreachable: BTreeSet::new(),
+            peer_progress: IgnoredInEq(SortedMap::new()),
             counters: Counters::default(),
             now: IgnoredInEq::default(),
             config,
@@ -89,11 +93,16 @@ impl Protocol for ThreePhase {
                 if from == own_id || !self.config.members().contains(from) {
                     self.counters.refused.strangers += 1;
                 } else {
+                    self.record_progress(from, &message);
                     self.on_message(from, message, effects);
                     self.mark_reachable(from, effects);
                 }
             }
             Input::Request(request) => self.on_request(request, effects),
+            Input::Timer(timer) if self.awaits_queued_message(timer) => {
+                let delay = self.config.options().votes;
+                effects.set_timer(timer, delay..=delay);
+            }
             Input::Timer(Timer::Coordinator(transaction)) => {
                 self.on_coordinator_timeout(transaction, effects);
             }
