@@ -30,10 +30,11 @@ pub enum Backoff {
 const DEFAULT_BASE: Duration = Duration::from_millis(1);
 const DEFAULT_CAP: Duration = Duration::from_millis(128);
 
-// Neither this enum nor `Options` can grow without breaking released code, so two bases of billions
-// of years stand for the newer policies. Only this file knows that.
-const TURNS_BASE: Duration = Duration::from_secs(u64::MAX - 1);
-const STICKY_BASE: Duration = Duration::from_secs(u64::MAX - 2);
+// Neither this enum nor `Options` can grow without breaking released code, so two bases stand for
+// the newer policies. Programs compute with the default base, so both are a millisecond in effect.
+// They are primes, which no multiple of another base hits by accident.
+const TURNS_BASE: Duration = Duration::from_nanos(1_000_003);
+const STICKY_BASE: Duration = Duration::from_nanos(1_000_033);
 
 impl fmt::Debug for Backoff {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -54,7 +55,8 @@ impl Backoff {
     /// wait until it has finished or [`Options::resend`](crate::Options::resend) has passed. If that
     /// node is unreachable, they back off exponentially.
     ///
-    /// In a `match`, this is an [`Exponential`](Self::Exponential) with a reserved `base`.
+    /// In a `match`, this is an [`Exponential`](Self::Exponential) whose `base` is a few nanoseconds
+    /// above 1 ms. Changing the `base` selects plain exponential backoff.
     pub const TURNS: Self = Self::Exponential { base: TURNS_BASE, cap: DEFAULT_CAP };
 
     /// Like [`TURNS`](Self::TURNS), and a node keeps its turn until another node asks for it: writing
@@ -105,6 +107,23 @@ impl Backoff {
                 let factor = 1u32.checked_shl(preemption_count).unwrap_or(u32::MAX);
                 Duration::ZERO..=base.saturating_mul(factor).min(cap)
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_can_double_the_default_base() {
+        for policy in [crate::Options::default().backoff, Backoff::STICKY] {
+            let Backoff::Exponential { base, cap } = policy else {
+                panic!("{policy:?} has no base");
+            };
+            let doubled = Backoff::Exponential { base: base * 2, cap };
+            assert!(policy.takes_turns() && !doubled.takes_turns());
+            assert_eq!(doubled.wait(1).end().as_micros(), 4_000);
         }
     }
 }
