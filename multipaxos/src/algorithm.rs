@@ -307,6 +307,10 @@ impl Algorithm for MultiPaxos {
         self.snapshot.as_ref().map(|manifest| manifest.id)
     }
 
+    fn reclaim_limit(&self) -> Option<Lsn> {
+        self.wal_marks.first_lsn_beyond(self.slots.base())
+    }
+
     fn view(&self) -> Option<consensus_core::contract::replicated_log::LogView> {
         Some(consensus_core::Protocol::status(self).view(self))
     }

@@ -70,6 +70,11 @@ impl WalMarks {
     }
 
     /// A lower bound on the records that hold slots beyond `base_slot`. `None` if there are none.
+    pub(crate) fn first_lsn_beyond(&self, base_slot: Index) -> Option<Lsn> {
+        self.marks.iter().find(|(_, last_slot)| *last_slot > base_slot).map(|(lsn, _)| *lsn)
+    }
+
+    /// Like [`Self::first_lsn_beyond`], and drops the earlier marks.
     fn oldest_needed_lsn(&mut self, base_slot: Index) -> Option<Lsn> {
         while self.marks.pop_front_if(|(_, last_slot)| *last_slot <= base_slot).is_some() {}
         self.marks.front().map(|(lsn, _)| *lsn)

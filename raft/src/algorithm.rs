@@ -346,6 +346,10 @@ impl Algorithm for Raft {
         self.members.snapshot().map(|manifest| manifest.id)
     }
 
+    fn reclaim_limit(&self) -> Option<Lsn> {
+        self.wal_positions.oldest_entry_lsn()
+    }
+
     fn needs_disk(&self) -> bool {
         self.may_commit_after_local_sync()
     }

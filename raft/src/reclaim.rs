@@ -59,6 +59,11 @@ impl WalPositions {
         }
     }
 
+    /// A lower bound on the records that hold the log's entries. `None` if there are none.
+    pub(crate) fn oldest_entry_lsn(&self) -> Option<Lsn> {
+        self.entry_marks.front().map(|(lsn, _)| *lsn)
+    }
+
     /// An upper bound on the indexes stored in records before `before_lsn`.
     fn last_index_before(&self, before_lsn: Lsn) -> Index {
         let next_mark = self.entry_marks.iter().find(|(lsn, _)| *lsn >= before_lsn);
@@ -93,7 +98,7 @@ impl Raft {
     /// still needed.
     pub(crate) fn on_reclaim(&mut self, before_lsn: Lsn, effects: &mut Effects<Self>) {
         self.compact_through(self.wal_positions.last_index_before(before_lsn));
-        let oldest_entry_lsn = self.wal_positions.entry_marks.front().map(|(lsn, _)| *lsn);
+        let oldest_entry_lsn = self.wal_positions.oldest_entry_lsn();
         let before_lsn = oldest_entry_lsn
             .map_or(before_lsn, |oldest_entry_lsn| oldest_entry_lsn.min(before_lsn));
         if before_lsn <= self.wal_positions.released_lsn {

@@ -7,9 +7,10 @@ use alloc::{
     vec,
     vec::Vec,
 };
+use bytes::Bytes;
 use consensus_core::{
-    Algorithm, Boot, Contract, Dependency, Members, NodeId, Timeouts,
-    contract::atomic_commit::Unresolved,
+    Algorithm, Boot, Contract, Dependency, Effects, Members, NodeId, Timeouts,
+    contract::atomic_commit::{Transaction, Unresolved},
     fault::FaultKind,
     service::{atomic_commit::CommitService, locks::LockPolicy},
 };
@@ -130,6 +131,15 @@ impl Algorithm for ThreePhase {
             false => Timeouts::fixed("votes", options.votes, round_trip_max_by_votes),
         };
         Some(timeouts.stretched_when(may_scale))
+    }
+
+    fn checkpoint_at(
+        &mut self,
+        last_commit: Transaction,
+        state: Bytes,
+        effects: &mut Effects<Self>,
+    ) -> bool {
+        self.on_checkpoint_at(last_commit, state, effects)
     }
 
     fn describe(&self) -> String {

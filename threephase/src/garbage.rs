@@ -193,6 +193,28 @@ impl ThreePhase {
     /// Logs the resource's state. The commits that it covers are never sent to the resource again.
     pub(crate) fn on_checkpoint(&mut self, state: Bytes, effects: &mut Effects<Self>) {
         self.participant.redo_log.retain(|_, redo_entry| !redo_entry.is_applied);
+        self.log_checkpoint(state, effects);
+    }
+
+    /// Logs a state that covers the commits up to `last_commit`, unless an earlier checkpoint does.
+    pub(crate) fn on_checkpoint_at(
+        &mut self,
+        last_commit: Transaction,
+        state: Bytes,
+        effects: &mut Effects<Self>,
+    ) -> bool {
+        let redo_log = &mut self.participant.redo_log;
+        let Some((&last_order, _)) =
+            redo_log.iter().find(|(_, entry)| entry.transaction == last_commit)
+        else {
+            return false;
+        };
+        redo_log.retain(|commit_order, _| *commit_order > last_order);
+        self.log_checkpoint(state, effects);
+        true
+    }
+
+    fn log_checkpoint(&mut self, state: Bytes, effects: &mut Effects<Self>) {
         let uncheckpointed_commits = self.uncheckpointed_commits();
         let record = OldestRecord::new(effects.persist_lazily(Record::Checkpoint {
             state: state.clone(),

@@ -9,7 +9,7 @@ use alloc::{
 use bytes::Bytes;
 use consensus_core::{
     Algorithm, Boot, Contract, Dependency, Effects, Lsn, Members, NodeId, Timeouts,
-    contract::atomic_commit::{Request, Unresolved},
+    contract::atomic_commit::{Request, Transaction, Unresolved},
     replicated::HOSTED,
     service::{atomic_commit::CommitService, locks::LockPolicy},
     sharded::CommitAlgorithm,
@@ -123,6 +123,15 @@ impl Algorithm for TwoPhase {
     fn end_checkpoint(&mut self, effects: &mut Effects<Self>) -> Bytes {
         self.log_checkpoint(effects);
         record::checkpoint_tail(self.participant.open_commits())
+    }
+
+    fn checkpoint_at(
+        &mut self,
+        last_commit: Transaction,
+        state: Bytes,
+        effects: &mut Effects<Self>,
+    ) -> bool {
+        self.on_checkpoint_at(last_commit, state, effects)
     }
 
     fn describe(&self) -> String {

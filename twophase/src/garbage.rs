@@ -98,6 +98,24 @@ impl TwoPhase {
         }
     }
 
+    /// Logs a state that covers the commits up to `last_commit`, unless an earlier checkpoint does.
+    pub(crate) fn on_checkpoint_at(
+        &mut self,
+        last_commit: Transaction,
+        state: Bytes,
+        effects: &mut Effects<Self>,
+    ) -> bool {
+        let redo_log = &self.participant.redo;
+        let Some(position) = redo_log.values().position(|entry| entry.transaction == last_commit)
+        else {
+            return false;
+        };
+        let covered_orders = redo_log.iter().take(position + 1).map(|(order, _)| *order).collect();
+        self.participant.pending_checkpoint = Some((state, covered_orders));
+        self.log_checkpoint(effects);
+        true
+    }
+
     /// Notes which commits `state` covers. Returns false, and drops `state`, if another checkpoint
     /// is pending. That is safe: a checkpoint only shortens the log.
     pub(crate) fn accept_checkpoint(&mut self, state: Bytes) -> bool {

@@ -6,7 +6,7 @@ use crate::{
     RecoverError, Timeouts,
     admission::{OwnDisk, Roster},
     contract::{
-        atomic_commit::Unresolved,
+        atomic_commit::{Transaction, Unresolved},
         replicated_log::{History, LogView, SnapshotId},
     },
     fault::FaultKind,
@@ -176,6 +176,26 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     fn end_checkpoint(&mut self, effects: &mut Effects<Self>) -> Bytes {
         let _ = effects;
         Bytes::new()
+    }
+
+    /// Logs a resource's `state` that includes the commits up to and including `last_commit`, in the
+    /// order of their delivery. Returns false, the default, if it logs nothing.
+    #[doc(hidden)]
+    fn checkpoint_at(
+        &mut self,
+        last_commit: Transaction,
+        state: Bytes,
+        effects: &mut Effects<Self>,
+    ) -> bool {
+        let _ = (last_commit, state, effects);
+        false
+    }
+
+    /// The highest LSN that a driver can [reclaim](crate::Input::Reclaim) without discarding entries
+    /// that are retained for lagging peers. `None`, the default, if there is no such limit.
+    #[doc(hidden)]
+    fn reclaim_limit(&self) -> Option<Lsn> {
+        None
     }
 
     /// The log entries in a record, for tools that inspect a disk.
