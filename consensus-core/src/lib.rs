@@ -4,7 +4,7 @@
 //! |---|---|
 //! | messages | a [`Protocol`] turns each [`Input`] into [`Effects`]; [`Wire`] and [`codec!`] encode its messages and records; a [`contract`] defines its requests and events |
 //! | the log | [`log::Commands`] are proposed, and become a [`log::Run`] of entries with an [`Index`] and an [`Epoch`]; [`log::Tail`] holds the runs |
-//! | storage | [`node::Store`] is synchronous and [`storage::Disk`] asynchronous; the write-ahead log (feature `wal`) serves as both |
+//! | storage | [`node::Store`] holds blocks and [`storage::Disk`] records; the write-ahead log (feature `wal`) serves as both |
 //! | drivers | [`node::Node`] runs a protocol on a `Store` in your own loop; `runtime` (feature `runtime`) runs it on a `Disk` with tokio |
 //!
 //! Each protocol crate re-exports `Node` and its types, so a program with its own transport need not

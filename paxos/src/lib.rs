@@ -180,11 +180,11 @@ pub use consensus_core;
 #[cfg(feature = "wal")]
 pub use consensus_core::node::WalStore;
 pub use consensus_core::{
-    DiskId, NodeId, Protocol, Token,
+    Boot, DiskId, NodeId, Protocol, Token,
     contract::register::{Event, Instance, Reason, Request, Version},
     node::{
-        DropReason, MemoryStore, NodeError, NodeOptions, Store, StoreError, StoreViolation,
-        check_store,
+        DropReason, MemoryStore, NodeError, NodeOptions, OpenFailure, Store, StoreError,
+        StoreViolation, WriteStatus, check_store, check_wiped_store,
     },
 };
 

@@ -3,7 +3,7 @@
 use crate::cluster::{Application, MEMBERS, TestStore};
 use bytes::Bytes;
 use consensus_core::{
-    Algorithm, Decoder, Field, NodeId, Token,
+    Algorithm, Decoder, Field, Index, NodeId, Token,
     contract::{
         atomic_commit::{self, Kept, Outcome, Transaction, Vote},
         register::{self, Instance, Version},
@@ -13,6 +13,8 @@ use consensus_core::{
     node::{LogEvent, Node},
 };
 use std::collections::{BTreeMap, BTreeSet};
+
+pub(crate) const CHANGE_TOKEN: Token = Token(0);
 
 fn encode(value: &impl Field) -> Bytes {
     let mut bytes = Vec::new();
@@ -30,15 +32,24 @@ fn decode<T: Field>(bytes: &[u8]) -> T {
 pub(crate) trait Log:
     Algorithm<Request = replicated_log::Request, Event = replicated_log::Event>
 {
+    /// Options under which any follower that is behind a snapshot needs it.
+    fn without_retention() -> Self::Options;
     /// Options under which a membership change is cheap enough to repeat hundreds of times.
     fn cheap_membership_options() -> Self::Options {
-        Self::Options::default()
+        Self::without_retention()
     }
 }
-impl Log for raft::Raft {}
+impl Log for raft::Raft {
+    fn without_retention() -> Self::Options {
+        raft::Options { keep_bytes: 0, ..Default::default() }
+    }
+}
 impl Log for multipaxos::MultiPaxos {
+    fn without_retention() -> Self::Options {
+        multipaxos::Options { keep_bytes: 0, ..Default::default() }
+    }
     fn cheap_membership_options() -> Self::Options {
-        multipaxos::Options { alpha: 16, ..Default::default() }
+        multipaxos::Options { alpha: 16, ..Self::without_retention() }
     }
 }
 
@@ -49,6 +60,8 @@ pub(crate) struct CommandList {
     pub(crate) proposals: BTreeSet<u64>,
     /// How many commands were committed when each read began.
     committed_at_read_start: BTreeMap<Token, usize>,
+    /// A snapshot that is handed in some commands after it was taken.
+    late_snapshot: Option<(Index, Bytes)>,
 }
 
 #[derive(Default)]
@@ -59,11 +72,16 @@ pub(crate) struct ListHistory {
     pub(crate) unknown_outcome_count: usize,
     pub(crate) read_count: usize,
     pub(crate) restore_count: usize,
+    pub(crate) change_results: Vec<LogEvent>,
 }
 
 impl CommandList {
     pub(crate) fn state(&self) -> Bytes {
-        encode(&self.commands)
+        self.padded_state(0)
+    }
+
+    fn padded_state(&self, padding_bytes: usize) -> Bytes {
+        encode(&(self.commands.clone(), Bytes::from(vec![0; padding_bytes])))
     }
 }
 
@@ -105,6 +123,16 @@ impl<P: Log> Application<P> for CommandList {
                     self.commands.push(command);
                 }
                 history.acknowledged_count += usize::from(token.is_some());
+                if node.store().is_late() {
+                    if self.commands.len().is_multiple_of(2) {
+                        // The padding makes a transfer take two chunks.
+                        let snapshot = (commands.last(), self.padded_state(17_000));
+                        if let Some((index, state)) = self.late_snapshot.replace(snapshot) {
+                            node.snapshot_at(index, state).unwrap();
+                        }
+                    }
+                    return;
+                }
                 // A snapshot that was not asked for, while later commands are queued.
                 if token.is_some_and(|token| token.0.is_multiple_of(28)) {
                     node.snapshot(self.state()).unwrap();
@@ -112,7 +140,7 @@ impl<P: Log> Application<P> for CommandList {
             }
             LogEvent::SnapshotDue => node.snapshot(self.state()).unwrap(),
             LogEvent::Restore { state, .. } => {
-                self.commands = decode(&state);
+                (self.commands, _) = decode::<(_, Bytes)>(&state);
                 assert!(history.commands.starts_with(&self.commands));
                 history.restore_count += 1;
             }
@@ -121,6 +149,11 @@ impl<P: Log> Application<P> for CommandList {
                     self.commands.len() >= self.committed_at_read_start.remove(&token).unwrap()
                 );
                 history.read_count += 1;
+            }
+            LogEvent::MembersCommitted { token: CHANGE_TOKEN, .. }
+            | LogEvent::Rejected { token: Some(CHANGE_TOKEN), .. }
+            | LogEvent::OutcomeUnknown { token: CHANGE_TOKEN } => {
+                history.change_results.push(event)
             }
             LogEvent::Rejected { token: Some(token), .. } => {
                 assert!(!history.commands.contains(&token.0));
@@ -203,6 +236,8 @@ impl Application<paxos::Paxos> for Register {
 pub(crate) struct Ledger {
     committed_work: BTreeSet<u64>,
     prepared_transactions: BTreeSet<Transaction>,
+    /// A checkpoint that is handed in some commits after it was taken.
+    late_checkpoint: Option<(Transaction, Bytes)>,
 }
 
 #[derive(Default)]
@@ -262,10 +297,17 @@ impl<P: Algorithm<Request = atomic_commit::Request, Event = atomic_commit::Event
             Event::Commit { transaction, redo } => {
                 history.decide(transaction, Outcome::Commit);
                 self.prepared_transactions.remove(&transaction);
-                self.committed_work.insert(decode(&redo));
+                assert!(self.committed_work.insert(decode(&redo)), "a commit was repeated");
                 node.request(Request::Done { transaction, kept });
-                if self.committed_work.len().is_multiple_of(4) {
-                    let state = encode(&Vec::from_iter(self.committed_work.iter().copied()));
+                let state = encode(&Vec::from_iter(self.committed_work.iter().copied()));
+                if node.store().is_late() {
+                    if self.committed_work.len().is_multiple_of(2)
+                        && let Some((last_commit, state)) =
+                            self.late_checkpoint.replace((transaction, state))
+                    {
+                        node.checkpoint_at(last_commit, state);
+                    }
+                } else if self.committed_work.len().is_multiple_of(4) {
                     node.request(Request::Checkpoint { state });
                 }
             }

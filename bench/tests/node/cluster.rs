@@ -3,7 +3,10 @@
 use bytes::Bytes;
 use consensus_core::{
     DiskId, NodeId,
-    node::{EventOf, MemoryStore, Node, NodeError, NodeOptions, NodeProtocol, Store, StoreError},
+    node::{
+        EventOf, MemoryStore, Node, NodeError, NodeOptions, NodeProtocol, Store, StoreError,
+        WriteStatus,
+    },
 };
 use rand::{RngExt as _, SeedableRng as _};
 use rand_pcg::Pcg64;
@@ -17,24 +20,37 @@ use std::{
 pub(crate) const MEMBERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const TICK_INTERVAL: Duration = Duration::from_millis(10);
 
+#[derive(Clone, Copy, PartialEq, Debug, Default)]
+pub(crate) enum SyncMode {
+    #[default]
+    Immediate,
+    /// Writes finish at random later ticks. Applications then save their states late too.
+    Late,
+    /// A planted bug: like `Late`, but the gate opens before the write has finished.
+    EarlySend,
+}
+
 /// Counts the crash points of all stores: one before each call takes effect, and one after.
 #[derive(Default)]
 pub(crate) struct CrashPoints {
     pub(crate) passed_count: Cell<u64>,
     pub(crate) fail_at: Cell<Option<u64>>,
+    pub(crate) sync_mode: Cell<SyncMode>,
 }
 
 /// Clones share the blocks, which therefore survive the node.
 #[derive(Clone, Default)]
 pub(crate) struct TestStore {
     pub(crate) blocks: Rc<RefCell<MemoryStore>>,
+    unsynced: Rc<RefCell<Vec<(u64, Bytes)>>>,
+    durable_block: Rc<Cell<u64>>,
     pub(crate) crash_points: Rc<CrashPoints>,
 }
 
 impl TestStore {
     fn with_crash_points<T>(
         &self,
-        call: impl FnOnce(&mut MemoryStore) -> Result<T, StoreError>,
+        call: impl FnOnce() -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let pass_crash_point = || {
             let point =
@@ -42,9 +58,38 @@ impl TestStore {
             if self.crash_points.fail_at.get() == Some(point) { Err("power loss") } else { Ok(()) }
         };
         pass_crash_point()?;
-        let result = call(&mut self.blocks.borrow_mut());
+        let result = call();
         pass_crash_point()?;
         result
+    }
+
+    pub(crate) fn is_late(&self) -> bool {
+        self.crash_points.sync_mode.get() != SyncMode::Immediate
+    }
+
+    fn sync_first(&self, count: usize) {
+        for (number, block) in self.unsynced.borrow_mut().drain(..count) {
+            self.blocks.borrow_mut().append(number, &block).unwrap();
+            self.durable_block.set(number);
+        }
+    }
+
+    pub(crate) fn sync(&self) {
+        let count = self.unsynced.borrow().len();
+        self.sync_first(count);
+    }
+
+    /// Returns whether any write has finished.
+    fn sync_some(&self, rng: &mut Pcg64) -> bool {
+        let count = self.unsynced.borrow().len();
+        // An early send does harm only if the write outlasts a round trip.
+        let mean_ticks =
+            if self.crash_points.sync_mode.get() == SyncMode::EarlySend { 8 } else { 2 };
+        let finishes = count > 0 && rng.random_ratio(1, mean_ticks);
+        if finishes {
+            self.sync_first(rng.random_range(1..=count));
+        }
+        finishes
     }
 
     pub(crate) fn contents(&self) -> Vec<(u64, Bytes)> {
@@ -57,13 +102,35 @@ impl Store for TestStore {
         self.blocks.borrow().id()
     }
     fn load(&mut self) -> Result<Vec<(u64, Bytes)>, StoreError> {
-        self.with_crash_points(MemoryStore::load)
+        self.with_crash_points(|| Ok(self.contents()))
     }
     fn append(&mut self, block_number: u64, block: &[u8]) -> Result<(), StoreError> {
-        self.with_crash_points(|store| store.append(block_number, block))
+        self.with_crash_points(|| {
+            self.unsynced.borrow_mut().push((block_number, Bytes::copy_from_slice(block)));
+            self.sync();
+            Ok(())
+        })
+    }
+    fn start_append(&mut self, block_number: u64, block: &[u8]) -> Result<WriteStatus, StoreError> {
+        self.with_crash_points(|| {
+            self.unsynced.borrow_mut().push((block_number, Bytes::copy_from_slice(block)));
+            match self.crash_points.sync_mode.get() {
+                SyncMode::Immediate => self.sync(),
+                SyncMode::Late => return Ok(WriteStatus::Pending),
+                SyncMode::EarlySend => {}
+            }
+            Ok(WriteStatus::Durable)
+        })
+    }
+    fn poll_durable(&mut self) -> Result<u64, StoreError> {
+        self.with_crash_points(|| Ok(self.durable_block.get()))
     }
     fn release(&mut self, before: u64) -> Result<(), StoreError> {
-        self.with_crash_points(|store| store.release(before))
+        // The planted bug must show in what the cluster does, and not as a damaged store.
+        if self.crash_points.sync_mode.get() == SyncMode::EarlySend {
+            self.sync();
+        }
+        self.with_crash_points(|| self.blocks.borrow_mut().release(before))
     }
 }
 
@@ -131,13 +198,15 @@ impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
     }
 
     pub(crate) fn replace_store(&mut self, id: NodeId) -> TestStore {
-        let store = TestStore { blocks: Rc::default(), crash_points: self.crash_points.clone() };
+        let store = TestStore { crash_points: self.crash_points.clone(), ..TestStore::default() };
         self.stores.insert(id, store.clone());
         store
     }
 
     pub(crate) fn restart(&mut self, id: NodeId) {
         let (store, options) = (self.stores[&id].clone(), self.options.clone());
+        store.sync_some(&mut self.rng);
+        store.unsynced.take();
         let node = match store.contents().is_empty() {
             true => Node::create(id, &MEMBERS, store, options),
             false => Node::open(id, store, options),
@@ -184,7 +253,8 @@ impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
     fn step(&mut self) {
         let mut crashed_nodes = Vec::new();
         for (id, (node, application)) in &mut self.running_nodes {
-            if node.deadline().is_none_or(|deadline| deadline > self.now) {
+            let has_synced = node.store().sync_some(&mut self.rng);
+            if !has_synced && node.deadline().is_none_or(|deadline| deadline > self.now) {
                 continue;
             }
             let send = |to, bytes: &[u8]| {

@@ -1,9 +1,9 @@
-//! Repeats each seed with a crash before and after every call to a store. `NODE_SEEDS` sets the
-//! number of seeds.
+//! Repeats each seed with a crash before and after every call to a store, with immediate and with
+//! late syncs. `NODE_SEEDS` sets the number of seeds.
 
 use crate::{
     applications::{CommandList, Ledger, Register},
-    cluster::{Application, Cluster, MEMBERS},
+    cluster::{Application, Cluster, MEMBERS, SyncMode},
 };
 use consensus_core::{NodeId, node::NodeProtocol};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -11,9 +11,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 fn run_scenario<P: NodeProtocol, A: Application<P>>(
     options: P::Options,
     seed: u64,
+    sync_mode: SyncMode,
     fail_at: Option<u64>,
 ) -> Cluster<P, A> {
     let mut cluster = Cluster::<P, A>::new(options, seed, fail_at);
+    cluster.crash_points.sync_mode.set(sync_mode);
     cluster.is_lossy = true;
     cluster.complete_operations(3);
     // In a replicated log, this node falls behind the others' snapshots.
@@ -36,27 +38,42 @@ fn run_scenario<P: NodeProtocol, A: Application<P>>(
 }
 
 fn check_crashes_and_compaction<P: NodeProtocol, A: Application<P>>(options: P::Options) {
+    check_sync_mode::<P, A>(options.clone(), SyncMode::Immediate);
+    check_sync_mode::<P, A>(options.clone(), SyncMode::Late);
+    let finds_early_send = |run: u64| {
+        let scenario = || {
+            run_scenario::<P, A>(options.clone(), run / 200, SyncMode::EarlySend, Some(run % 200))
+        };
+        catch_unwind(AssertUnwindSafe(scenario)).is_err()
+    };
+    let run = (0..4_000).position(finds_early_send).expect("the planted early send is found");
+    println!("{}: the planted early send was found in run {run}", P::NAME);
+}
+
+fn check_sync_mode<P: NodeProtocol, A: Application<P>>(options: P::Options, sync_mode: SyncMode) {
     let seed_count =
         std::env::var("NODE_SEEDS").map_or(2, |seed_count| seed_count.parse().unwrap());
     let mut crash_count = 0;
     for seed in 0..seed_count {
-        let baseline = run_scenario::<P, A>(options.clone(), seed, None);
+        let baseline = run_scenario::<P, A>(options.clone(), seed, sync_mode, None);
         assert!(
             baseline.stores.values().any(|store| store.contents()[0].0 > 1),
             "nothing was released"
         );
         for point in 0..baseline.crash_points.passed_count.get() {
-            let run_with_crash = || run_scenario::<P, A>(options.clone(), seed, Some(point));
+            let run_with_crash =
+                || run_scenario::<P, A>(options.clone(), seed, sync_mode, Some(point));
             let Ok(cluster) = catch_unwind(AssertUnwindSafe(run_with_crash)) else {
-                panic!("seed {seed}, crash point {point}");
+                panic!("{sync_mode:?}, seed {seed}, crash point {point}");
             };
             assert!(cluster.crash_points.passed_count.get() > point);
             crash_count += 1;
         }
     }
-    println!("{}: {crash_count} crash points in {seed_count} seeds", P::NAME);
+    println!("{}: {crash_count} crash points in {seed_count} seeds, {sync_mode:?}", P::NAME);
 
     let mut cluster = Cluster::<P, A>::new(options, 0, None);
+    cluster.crash_points.sync_mode.set(sync_mode);
     cluster.complete_operations(300);
     for store in cluster.stores.values() {
         let blocks = store.contents();

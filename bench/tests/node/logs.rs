@@ -2,13 +2,13 @@
 //! of its commands.
 
 use crate::{
-    applications::{CommandList, Log},
-    cluster::{Cluster, MEMBERS},
+    applications::{CHANGE_TOKEN, CommandList, Log},
+    cluster::{Cluster, MEMBERS, SyncMode},
 };
 use consensus_core::{
-    NodeId, Token,
+    NodeId,
     contract::replicated_log::{MemberChange, Membership},
-    node::{DropReason, Node},
+    node::{DropReason, LogEvent, Node},
 };
 
 /// Returns a cluster that has committed commands, its leader and a follower.
@@ -35,7 +35,7 @@ fn change_membership<P: Log>(
             if leader.committed_members().is_some_and(&is_done) {
                 return true;
             }
-            leader.change_members(Token(0), [change.clone()]);
+            leader.change_members(CHANGE_TOKEN, [change.clone()]);
         }
         false
     });
@@ -47,8 +47,13 @@ fn has_dropped<P: Log>(cluster: &Cluster<P, CommandList>, reason: &DropReason) -
 }
 
 /// Returns the number of crash points.
-fn replace_store<P: Log>(options: P::Options, crash_point_offset: Option<u64>) -> u64 {
+fn replace_store<P: Log>(
+    options: P::Options,
+    sync_mode: SyncMode,
+    crash_point_offset: Option<u64>,
+) -> u64 {
     let (mut cluster, leader, replaced_node) = start_cluster::<P>(options, 0);
+    cluster.crash_points.sync_mode.set(sync_mode);
     let store = cluster.replace_store(replaced_node);
     let node = Node::<P, _>::join(replaced_node, &MEMBERS, store, cluster.options.clone()).unwrap();
     let member = node.member();
@@ -78,9 +83,11 @@ fn replace_store<P: Log>(options: P::Options, crash_point_offset: Option<u64>) -
 }
 
 fn a_lost_store_is_replaced_despite_any_crash<P: Log>() {
-    replace_store::<P>(P::Options::default(), None);
-    for point in 0..replace_store::<P>(P::cheap_membership_options(), None) {
-        replace_store::<P>(P::cheap_membership_options(), Some(point));
+    for sync_mode in [SyncMode::Immediate, SyncMode::Late] {
+        replace_store::<P>(P::Options::default(), sync_mode, None);
+        for point in 0..replace_store::<P>(P::cheap_membership_options(), sync_mode, None) {
+            replace_store::<P>(P::cheap_membership_options(), sync_mode, Some(point));
+        }
     }
 }
 
@@ -98,7 +105,9 @@ fn a_wiped_node_completes_no_quorum<P: Log>() {
 fn a_deposed_leader_resolves_its_proposals<P: Log>() {
     // With the small limit, the others compact the entries that replace the proposals.
     for (compact_bytes, expected_unknown_outcomes) in [(u64::MAX, 0), (200, 2)] {
-        let (mut cluster, ..) = start_cluster::<P>(P::Options::default(), 2);
+        let options =
+            if compact_bytes == 200 { P::without_retention() } else { P::Options::default() };
+        let (mut cluster, ..) = start_cluster::<P>(options, 2);
         cluster.options.compact_bytes = compact_bytes;
         MEMBERS.into_iter().for_each(|id| cluster.restart(id));
         cluster.complete_operations(1);
@@ -118,7 +127,7 @@ fn a_deposed_leader_resolves_its_proposals<P: Log>() {
 }
 
 fn a_snapshot_carries_only_the_committed_membership<P: Log>() {
-    let (mut cluster, leader, lagging_node) = start_cluster::<P>(P::Options::default(), 3);
+    let (mut cluster, leader, lagging_node) = start_cluster::<P>(P::without_retention(), 3);
     cluster.isolated_node = Some(lagging_node);
     cluster.complete_operations(200);
     cluster.run_ticks(20);
@@ -126,7 +135,10 @@ fn a_snapshot_carries_only_the_committed_membership<P: Log>() {
     cluster.running_nodes.remove(&lagging_node);
     cluster.isolated_node = Some(leader);
     let (node, command_list) = cluster.running_nodes.get_mut(&leader).unwrap();
-    node.change_members(Token(0), [MemberChange::Remove(NodeId(6 - leader.0 - lagging_node.0))]);
+    node.change_members(
+        CHANGE_TOKEN,
+        [MemberChange::Remove(NodeId(6 - leader.0 - lagging_node.0))],
+    );
     node.snapshot(command_list.state()).unwrap();
     cluster.run_ticks(2);
     cluster.running_nodes.retain(|id, _| *id == leader);
@@ -146,21 +158,33 @@ fn a_snapshot_carries_only_the_committed_membership<P: Log>() {
     panic!("no snapshot arrived");
 }
 
-macro_rules! for_both_logs {
-    ($($test:ident),*) => {$(
-        mod $test {
-            #[test]
-            fn raft() {
-                super::$test::<raft::Raft>();
-            }
-            #[test]
-            fn multipaxos() {
-                super::$test::<multipaxos::MultiPaxos>();
-            }
-        }
-    )*};
+fn a_membership_change_returns_its_token<P: Log>() {
+    for sync_mode in [SyncMode::Immediate, SyncMode::Late] {
+        let change = |request: fn(NodeId, NodeId) -> (NodeId, Vec<MemberChange>),
+                      is_isolated: bool| {
+            let (mut cluster, leader, follower) = start_cluster::<P>(P::without_retention(), 4);
+            cluster.crash_points.sync_mode.set(sync_mode);
+            cluster.isolated_node = is_isolated.then_some(leader);
+            let (id, changes) = request(leader, follower);
+            cluster.node(id).change_members(CHANGE_TOKEN, changes);
+            cluster.run_ticks(200);
+            let [event] = cluster.history.change_results.clone().try_into().unwrap();
+            (event, cluster.node(id).committed_members().map(|members| members.voters.len()))
+        };
+        use LogEvent::{MembersCommitted, OutcomeUnknown, Rejected};
+        use MemberChange::{Demote, Remove};
+        let remove_follower = |leader, follower| (leader, vec![Remove(follower)]);
+        assert!(matches!(change(remove_follower, false), (MembersCommitted { .. }, Some(2))));
+        assert!(matches!(change(remove_follower, true), (OutcomeUnknown { .. }, _)));
+        let joint = |leader, follower| (leader, vec![Remove(leader), Demote(follower)]);
+        assert!(matches!(change(joint, false), (MembersCommitted { .. }, Some(1))));
+        let at_follower = |leader, follower| (follower, vec![Remove(leader)]);
+        assert!(matches!(change(at_follower, false), (Rejected { .. }, Some(3))));
+    }
 }
+
 for_both_logs!(
+    a_membership_change_returns_its_token,
     a_lost_store_is_replaced_despite_any_crash,
     a_wiped_node_completes_no_quorum,
     a_deposed_leader_resolves_its_proposals,

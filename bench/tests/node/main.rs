@@ -1,10 +1,29 @@
 //! The sans-I/O node with all five protocols, in virtual time.
 #![allow(clippy::unwrap_used)]
 
+macro_rules! for_both_logs {
+    ($($test:ident),*) => {$(
+        mod $test {
+            #[test]
+            fn raft() {
+                super::$test::<raft::Raft>();
+            }
+            #[test]
+            fn multipaxos() {
+                super::$test::<multipaxos::MultiPaxos>();
+            }
+        }
+    )*};
+}
+
 mod applications;
 mod boot;
 mod cluster;
 mod crashes;
+mod formats;
 mod logs;
+mod lone_node;
 mod misuse;
+mod saved_states;
 mod stores;
+mod transfers;

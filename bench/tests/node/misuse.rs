@@ -1,6 +1,6 @@
 //! Mistakes in the use of a node are typed errors or counted drops.
 
-use crate::cluster::{MEMBERS, TestStore};
+use crate::cluster::{MEMBERS, SyncMode, TestStore};
 use paxos::{
     DropReason, Instance, Node, NodeError, NodeId, Options, Request, Store as _, Token, Version,
 };
@@ -71,6 +71,22 @@ fn a_node_sends_nothing_after_a_failed_write() {
     node.receive(NodeId(1), prepare_message(&mut create_node(1, Options::default())));
     assert!(matches!(step_expecting_no_messages(&mut node), Err(NodeError::Store(_))));
     assert!(matches!(step_expecting_no_messages(&mut node), Err(NodeError::Stopped)));
+}
+
+#[test]
+fn a_promise_waits_for_the_peers_disk_and_then_for_its_own_record() {
+    let mut node = create_node(2, Options::default());
+    node.store().crash_points.sync_mode.set(SyncMode::Late);
+    node.receive(NodeId(1), prepare_message(&mut create_node(1, Options::default())));
+    for _ in 0..2 {
+        step_expecting_no_messages(&mut node).unwrap();
+        step_expecting_no_messages(&mut node).unwrap();
+        assert_ne!(node.deadline(), Some(Duration::ZERO), "the loop would spin");
+        node.store_mut().sync();
+    }
+    let mut receivers = Vec::new();
+    node.step(Duration::ZERO, |to, _| receivers.push(to)).unwrap();
+    assert_eq!(receivers, [NodeId(1)]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use consensus_core::node::WalStore;
 use raft::{
     Bytes, DiskId, LogEvent, MemoryStore, Node, NodeId, NodeOptions, Options, Store, StoreError,
-    StoreViolation, Token, check_store,
+    StoreViolation, Token, check_store, check_wiped_store,
 };
 use std::cell::Cell;
 
@@ -14,13 +14,31 @@ fn the_built_in_stores_conform() {
     let newest_dir = || root.path().join(store_count.get().to_string());
     let create = || {
         store_count.set(store_count.get() + 1);
-        WalStore::create(newest_dir())
+        WalStore::create(newest_dir()).map(|store| store.in_background(|| {}))
     };
     let reopen = |store| {
         drop(store);
-        WalStore::open(newest_dir())
+        WalStore::open(newest_dir()).map(|store| store.in_background(|| {}))
     };
     check_store(create, reopen).unwrap();
+    let wipe = |store| {
+        drop(store);
+        std::fs::remove_dir_all(newest_dir())?;
+        WalStore::create(newest_dir())
+    };
+    check_wiped_store(create().unwrap(), wipe).unwrap();
+}
+
+#[test]
+fn a_background_write_wakes_the_loop() {
+    let dir = tempfile::tempdir().unwrap();
+    let (wake_tx, wake_rx) = std::sync::mpsc::channel();
+    let mut store = WalStore::create(&dir).unwrap().in_background(move || {
+        let _ = wake_tx.send(());
+    });
+    assert_eq!(store.start_append(1, b"block").unwrap(), raft::WriteStatus::Pending);
+    wake_rx.recv().unwrap();
+    assert_eq!(store.poll_durable().unwrap(), 1);
 }
 
 #[test]
@@ -59,6 +77,9 @@ enum Bug {
     ConstantId,
     LittleEndianKeys,
     ShortColumn,
+    FirstPageOnly,
+    Lengths24Bit,
+    Numbers16Bit,
     InclusiveRelease,
     NoRelease,
 }
@@ -74,11 +95,18 @@ impl Store for BrokenStore {
         if self.1 == Bug::LittleEndianKeys {
             blocks.sort_by_key(|(number, _)| number.to_le_bytes());
         }
+        if self.1 == Bug::FirstPageOnly {
+            blocks.truncate(1_000);
+        }
         Ok(blocks)
     }
     fn append(&mut self, block_number: u64, block: &[u8]) -> Result<(), StoreError> {
-        let truncated_block = block.get(..65_535).filter(|_| self.1 == Bug::ShortColumn);
-        self.0.append(block_number, truncated_block.unwrap_or(block))
+        match self.1 {
+            Bug::ShortColumn => self.0.append(block_number, &block[..block.len().min(65_535)]),
+            Bug::Lengths24Bit => self.0.append(block_number, &block[..block.len() % (1 << 24)]),
+            Bug::Numbers16Bit => self.0.append(block_number % (1 << 16), block),
+            _ => self.0.append(block_number, block),
+        }
     }
     fn release(&mut self, before: u64) -> Result<(), StoreError> {
         match self.1 {
@@ -98,6 +126,11 @@ fn broken_stores_do_not_conform() {
     assert!(matches!(check(Bug::ShortColumn), Err(Altered(_))));
     assert!(matches!(check(Bug::InclusiveRelease), Err(Lost(1))));
     assert!(matches!(check(Bug::NoRelease), Err(NeverShrinks)));
+    assert!(matches!(check(Bug::FirstPageOnly), Err(Lost(_))));
+    assert!(matches!(check(Bug::Lengths24Bit), Err(Altered(_))));
+    assert!(matches!(check(Bug::Numbers16Bit), Err(Order)));
+    let named_by_path = || BrokenStore(MemoryStore::new(), Bug::ConstantId);
+    assert!(matches!(check_wiped_store(named_by_path(), |_| Ok(named_by_path())), Err(Id)));
     let reopen_losing_blocks = |mut store: MemoryStore| store.release(u64::MAX).map(|()| store);
     assert!(matches!(check_store(|| Ok(MemoryStore::new()), reopen_losing_blocks), Err(Lost(1))));
 }

@@ -201,9 +201,10 @@ pub enum Request {
         /// Where the effect is durable.
         kept: Kept,
     },
-    /// Checkpoints the resource. `state` is its entire state, including the effect of every outcome
-    /// that it has received so far. The checkpoint is logged as one record, and the outcomes that
-    /// it covers are not redelivered after a restart.
+    /// Checkpoints the resource. `state` is its entire state: the restored one, plus exactly the
+    /// commits for which it has sent [`Request::Done`]. The checkpoint is logged as one record, and
+    /// the commits that it covers are not redelivered after a restart. On a `Node`, prefer
+    /// [`checkpoint_at`](crate::node::Node::checkpoint_at).
     Checkpoint {
         /// Passed back in [`Event::Restore`].
         state: Bytes,

@@ -2,7 +2,10 @@
 //! others reach the application unchanged.
 #![allow(unnameable_types, reason = "the traits are sealed")]
 
-use super::log::{LogEvent, LogState};
+use super::{
+    checkpoints::Checkpoints,
+    log::{LogEvent, LogState},
+};
 use crate::{
     Algorithm, Protocol,
     contract::{atomic_commit, register, replicated_log},
@@ -19,7 +22,7 @@ impl<P: Algorithm<Event: Adapter<<P as Protocol>::Request>>> NodeProtocol for P 
 pub type EventOf<P> = <<P as Protocol>::Event as Adapter<<P as Protocol>::Request>>::Output;
 
 /// The event type of the contract whose requests are `R`.
-pub trait Adapter<R> {
+pub trait Adapter<R>: Sized {
     /// The event that the application sees.
     type Output;
 
@@ -28,7 +31,21 @@ pub trait Adapter<R> {
 
     /// Notes that the application has taken an event.
     #[inline]
-    fn on_taken(_: &Self::Output, _: &mut LogState) {}
+    fn on_taken(_: &Self::Output, _: &mut LogState, _: &mut Checkpoints) {}
+
+    /// Notes the events with which the protocol has started.
+    fn on_started(_: &[Self], _: &mut Checkpoints) {}
+
+    /// Whether the protocol may see this request of the application.
+    #[inline]
+    fn admit(_: &R, _: &mut Checkpoints) -> bool {
+        true
+    }
+
+    /// The same event, if this is the contract of replicated logs.
+    fn log_event(_: LogEvent) -> Option<Self::Output> {
+        None
+    }
 
     /// The same request, if this is the contract of replicated logs.
     fn log_request(_: replicated_log::Request) -> Option<R> {
@@ -45,12 +62,35 @@ pub trait DirectRequest {}
 impl DirectRequest for register::Request {}
 impl DirectRequest for atomic_commit::Request {}
 
-impl<R: DirectRequest, E> Adapter<R> for E {
+impl<E> Adapter<register::Request> for E {
     type Output = Self;
 
     #[inline]
     fn deliver(self, _: &mut LogState, events: &mut VecDeque<Self>) {
         events.push_back(self);
+    }
+}
+
+impl Adapter<atomic_commit::Request> for atomic_commit::Event {
+    type Output = Self;
+
+    #[inline]
+    fn deliver(self, _: &mut LogState, events: &mut VecDeque<Self>) {
+        events.push_back(self);
+    }
+
+    #[inline]
+    fn on_taken(event: &Self, _: &mut LogState, checkpoints: &mut Checkpoints) {
+        checkpoints.on_event_taken(event);
+    }
+
+    fn on_started(events: &[Self], checkpoints: &mut Checkpoints) {
+        checkpoints.on_started(events);
+    }
+
+    #[inline]
+    fn admit(request: &atomic_commit::Request, checkpoints: &mut Checkpoints) -> bool {
+        checkpoints.admit(request)
     }
 }
 
@@ -63,8 +103,13 @@ impl Adapter<replicated_log::Request> for replicated_log::Event {
     }
 
     #[inline]
-    fn on_taken(event: &LogEvent, log: &mut LogState) {
-        log.on_event_taken(event);
+    fn on_taken(event: &LogEvent, log: &mut LogState, _: &mut Checkpoints) {
+        log.snapshots.on_event_taken(event);
+    }
+
+    #[inline]
+    fn log_event(event: LogEvent) -> Option<LogEvent> {
+        Some(event)
     }
 
     fn log_request(request: replicated_log::Request) -> Option<replicated_log::Request> {

@@ -1,6 +1,6 @@
 //! The conformance test for implementations of [`Store`].
 
-use super::{Store, StoreError};
+use super::{Store, StoreError, WriteStatus};
 use bytes::Bytes;
 use core::ops::RangeInclusive;
 
@@ -28,9 +28,16 @@ pub enum StoreViolation {
     /// Released blocks are never deleted.
     #[error("`release` has deleted nothing, so the store would grow forever")]
     NeverShrinks,
+    /// `poll_durable` returned this number, which is too high or too low.
+    #[error(
+        "`poll_durable` returned {0}: it must report the blocks that `append` has synced, and no unwritten one"
+    )]
+    DurableBlock(u64),
 }
 
-/// Tests an implementation of [`Store`]. It writes about 300 blocks and 6 MiB.
+/// Tests an implementation of [`Store`]. It writes 66,000 blocks, as many as a node with small
+/// commands keeps, and one of 17 MiB. A store that syncs each block may need minutes for that.
+/// Run [`check_wiped_store`] too.
 ///
 /// `create_store` returns a new blank store each time. `reopen_store` closes a store and opens it again, as
 /// abruptly as it can: **a missing sync is found only if `reopen_store` discards unsynced data**. Torn
@@ -55,8 +62,9 @@ pub fn check_store<S: Store>(
     if id.0 == 0 || id == other_store.id() {
         return Err(StoreViolation::Id);
     }
-    // Block 10 exposes keys that sort as text, and block 256 little-endian keys. The releases
-    // include one that deletes nothing, a repeated one, and one that leaves a single block.
+    // Block 10 exposes keys that sort as text, block 256 little-endian keys, and block 65,536 short
+    // keys. The releases include one that deletes nothing, a repeated one, and one that leaves a
+    // single block.
     let rounds = [
         (0, None),
         (1, Some(1)),
@@ -65,13 +73,20 @@ pub fn check_store<S: Store>(
         (13, Some(5)),
         (300, None),
         (300, Some(300)),
-        (302, None),
+        (66_000, None),
+        (66_000, Some(65_990)),
+        (66_002, None),
     ];
     let (mut first_live_block, mut last_block) = (1, 0);
     for (append_through, release_before) in rounds {
-        while last_block < append_through {
-            last_block += 1;
+        if last_block < append_through {
+            let is_pending = start_appends(&mut store, last_block + 1..=append_through - 1)?;
+            last_block = append_through;
             store.append(last_block, &test_block(last_block))?;
+            let durable_block = if is_pending { store.poll_durable()? } else { last_block };
+            if durable_block != last_block {
+                return Err(StoreViolation::DurableBlock(durable_block));
+            }
         }
         if let Some(first_retained_block) = release_before {
             store.release(first_retained_block)?;
@@ -89,14 +104,53 @@ pub fn check_store<S: Store>(
     if store.load()?.len() as u64 == last_block {
         return Err(StoreViolation::NeverShrinks);
     }
+    // A crash may lose pending blocks, but only from the end.
+    let last_started = last_block + 3;
+    let is_pending = start_appends(&mut store, last_block + 1..=last_started)?;
+    let durable_block = if is_pending { store.poll_durable()? } else { last_started };
+    if durable_block > last_started {
+        return Err(StoreViolation::DurableBlock(durable_block));
+    }
+    let blocks = reopen_store(store)?.load()?;
+    let last_loaded = blocks.last().map_or(0, |(block_number, _)| *block_number);
+    check_blocks(
+        &blocks,
+        last_block..=last_loaded.clamp(durable_block.max(last_block), last_started),
+    )?;
     check_blocks(&other_store.load()?, 1..=1)
+}
+
+/// Tests that a wiped store gets a new ID. An ID that is derived from a path or a node's name passes
+/// [`check_store`], whose stores are in different places, but lets a wiped node vote twice.
+///
+/// `wipe_store` deletes all data of the store, and creates a blank one **in the same place**.
+///
+/// # Errors
+/// [`StoreViolation::Id`], or the error of `wipe_store`.
+pub fn check_wiped_store<S: Store>(
+    store: S,
+    wipe_store: impl FnOnce(S) -> Result<S, StoreError>,
+) -> Result<(), StoreViolation> {
+    let old_id = store.id();
+    let new_id = wipe_store(store)?.id();
+    if new_id.0 == 0 || new_id == old_id { Err(StoreViolation::Id) } else { Ok(()) }
+}
+
+/// Returns whether the last block is pending.
+fn start_appends(store: &mut impl Store, numbers: RangeInclusive<u64>) -> Result<bool, StoreError> {
+    let mut status = WriteStatus::Durable;
+    for block_number in numbers {
+        status = store.start_append(block_number, &test_block(block_number))?;
+    }
+    Ok(status == WriteStatus::Pending)
 }
 
 fn test_block(block_number: u64) -> Bytes {
     let length = match block_number {
         2 => return Bytes::from_static(&[0; 4096]),
         3 => 1,
-        299 => 5 << 20,
+        299 => 17 << 20,
+        301.. => return block_number.to_le_bytes().repeat(8).into(),
         _ => 17 * block_number as usize,
     };
     let pattern: Bytes = (0..257).map(|offset| (block_number + offset) as u8).collect();

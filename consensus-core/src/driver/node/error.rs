@@ -1,8 +1,9 @@
 //! Why a node fails, and why it drops a message.
 
 use super::StoreError;
-use crate::{DecodeError, NodeId, RecoverError};
+use crate::{DecodeError, Index, NodeId, RecoverError};
 use alloc::string::String;
+use core::fmt;
 
 /// An error of a [`Node`](super::Node).
 #[derive(Debug, thiserror::Error)]
@@ -53,11 +54,39 @@ pub enum NodeError {
     /// The time is earlier than that of the previous step. The node is unchanged.
     #[error("the time went backwards: use a monotonic clock")]
     TimeWentBack,
-    /// The state does not fit into one block and one message. The node is unchanged.
+    /// No longer returned: only memory limits the size of a snapshot.
     #[error(
         "a snapshot of {0} bytes exceeds 256 MiB: use `consensus_core::runtime`, which streams snapshots"
     )]
     SnapshotTooLarge(usize),
+    /// A snapshot claims an entry that the application was not given. The node is unchanged.
+    #[error(
+        "the snapshot claims entry {index}, but the events taken end at {last_taken}: pass the index of the last applied command"
+    )]
+    #[non_exhaustive]
+    SnapshotAhead {
+        /// The snapshot's index.
+        index: Index,
+        /// The last entry that `next_event` has returned since the node was opened.
+        last_taken: Index,
+    },
+}
+
+/// The error of [`Node::try_open`](super::Node::try_open), which gives the store back.
+#[derive(thiserror::Error)]
+#[error("{error}")]
+#[non_exhaustive]
+pub struct OpenFailure<S> {
+    /// Why the node did not open.
+    pub error: NodeError,
+    /// The store. Nothing was written to it, unless the error is [`NodeError::Store`].
+    pub store: S,
+}
+
+impl<S> fmt::Debug for OpenFailure<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OpenFailure").field("error", &self.error).finish_non_exhaustive()
+    }
 }
 
 /// Why a [`Node`](super::Node) dropped a message.

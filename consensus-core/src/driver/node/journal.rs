@@ -1,21 +1,25 @@
 //! The layout of a node's records, snapshot and metadata in the blocks of its store.
 //!
-//! A block is the LSN of the last record before it, followed by items. An item is a kind byte, a
-//! 32-bit length and a payload. Blocks are atomic, so a snapshot becomes durable together with the
-//! record that refers to it. The newest metadata says where the live blocks begin, which tells a
-//! lost block from a released one.
+//! Blocks are atomic, so a snapshot's last item becomes durable together with the record that
+//! refers to it. The newest metadata says where the live blocks begin, which tells a lost block
+//! from a released one.
 
-use super::{NodeError, Store};
+use super::{
+    NodeError, Store, WriteStatus,
+    block::{
+        self, Block, METADATA_KIND, RECORD_KIND, SNAPSHOT_END_KIND, SNAPSHOT_PART_KIND,
+        WHOLE_SNAPSHOT_KIND,
+    },
+};
 use crate::{
     Boot, DecodeError, Decoder, DiskId, Field, Lsn, NodeId, Wire,
     contract::replicated_log::SnapshotId, options::PERMANENT_SETTINGS,
 };
 use alloc::{collections::VecDeque, string::String, vec::Vec};
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 
-const RECORD_KIND: u8 = 1;
-const METADATA_KIND: u8 = 2;
-const SNAPSHOT_KIND: u8 = 3;
+/// A larger snapshot spans several blocks, so that no state outgrows the store's values.
+const SNAPSHOT_PART_BYTES: usize = 16 << 20;
 
 /// A buffer that a snapshot has enlarged shrinks back to this capacity.
 pub(super) const RETAINED_BUFFER_BYTES: usize = 4 << 20;
@@ -105,37 +109,26 @@ impl Field for Metadata {
 #[derive(Default)]
 pub(super) struct Contents {
     records: Vec<(Lsn, Bytes)>,
-    pub(super) snapshot: Option<(SnapshotId, Bytes)>,
+    snapshot: Option<(SnapshotId, Vec<Bytes>)>,
+    /// The parts since the last complete snapshot, with their block numbers.
+    snapshot_parts: Vec<(u64, Bytes)>,
+    has_checksums: bool,
 }
 
 impl Contents {
+    pub(super) fn into_snapshot(self) -> Option<(SnapshotId, Bytes)> {
+        self.snapshot.map(|(id, parts)| (id, parts.concat().into()))
+    }
+
     pub(super) fn decode_records<R: Wire>(&self) -> Result<Vec<(Lsn, R)>, DecodeError> {
         let records = self.records.iter();
         records.map(|(lsn, bytes)| Ok((*lsn, R::decode(bytes.clone())?))).collect()
     }
 }
 
-fn parse_block(block: Bytes) -> Result<(Lsn, Vec<(u8, Bytes)>), DecodeError> {
-    let error_context = "block";
-    let mut input = Decoder::new(block);
-    let (previous_lsn, mut items) = (Lsn::take(&mut input)?, Vec::new());
-    if previous_lsn.0 > u64::MAX / 2 {
-        return Err(DecodeError::OutOfRange { what: error_context });
-    }
-    while input.remaining() > 0 {
-        let kind = input.byte(error_context)?;
-        if ![RECORD_KIND, METADATA_KIND, SNAPSHOT_KIND].contains(&kind) {
-            return Err(DecodeError::UnknownKind { kind, what: error_context });
-        }
-        let length = input.slice(4, error_context)?.get_u32_le();
-        items.push((kind, input.slice(length as usize, error_context)?));
-    }
-    Ok((previous_lsn, items))
-}
-
-fn newest_metadata(blocks: &[(u64, Bytes)]) -> Result<Metadata, NodeError> {
+fn newest_metadata(disk: DiskId, blocks: &[(u64, Bytes)]) -> Result<Metadata, NodeError> {
     for (block_number, block) in blocks.iter().rev() {
-        let (_, items) = parse_block(block.clone())?;
+        let items = Block::parse(disk, *block_number, block.clone())?.items;
         if let Some((_, payload)) = items.into_iter().rfind(|(kind, _)| *kind == METADATA_KIND) {
             let metadata = Metadata::take(&mut Decoder::new(payload))?;
             if metadata.first_block > *block_number {
@@ -147,6 +140,15 @@ fn newest_metadata(blocks: &[(u64, Bytes)]) -> Result<Metadata, NodeError> {
     Err(NodeError::Damaged("the node's identity is missing"))
 }
 
+/// The state of the journal after a block.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Position {
+    pub(super) block: u64,
+    pub(super) lsn: Lsn,
+    /// The first live block according to the metadata up to here.
+    first_block: u64,
+}
+
 pub(super) struct Journal<S> {
     pub(super) store: S,
     pub(super) metadata: Metadata,
@@ -155,7 +157,12 @@ pub(super) struct Journal<S> {
     last_lsn: Lsn,
     /// The last LSN and the size of each live block.
     blocks: VecDeque<(Lsn, u64)>,
-    next_block: u64,
+    /// The last block that the store was given.
+    pub(super) written: Position,
+    pub(super) durable: Position,
+    /// The blocks after `durable`.
+    pending: VecDeque<Position>,
+    /// The first block of the newest snapshot.
     snapshot_block: Option<u64>,
     stored_bytes: u64,
     compaction_threshold_bytes: u64,
@@ -164,10 +171,12 @@ pub(super) struct Journal<S> {
 }
 
 impl<S: Store> Journal<S> {
-    fn new(store: S, metadata: Metadata, compaction_threshold_bytes: u64) -> Self {
+    pub(super) fn new(store: S, metadata: Metadata, compaction_threshold_bytes: u64) -> Self {
         Self {
             store,
-            next_block: metadata.first_block,
+            written: Position::default(),
+            durable: Position::default(),
+            pending: VecDeque::new(),
             metadata,
             buffer: Vec::new(),
             last_lsn: Lsn::ZERO,
@@ -190,25 +199,22 @@ impl<S: Store> Journal<S> {
         Ok(Self::new(store, metadata, compaction_threshold_bytes))
     }
 
-    pub(super) fn open(
-        mut store: S,
-        compaction_threshold_bytes: u64,
-    ) -> Result<(Self, Contents), NodeError> {
-        let mut blocks = store.load().map_err(NodeError::Store)?;
+    pub(super) fn load(&mut self) -> Result<Contents, NodeError> {
+        let mut blocks = self.store.load().map_err(NodeError::Store)?;
         if blocks.is_empty() {
             return Err(NodeError::BlankStore);
         }
-        let metadata = newest_metadata(&blocks)?;
-        if metadata.disk != store.id() {
+        self.metadata = newest_metadata(self.store.id(), &blocks)?;
+        if self.metadata.disk != self.store.id() {
             return Err(NodeError::Damaged("its blocks were written under another store ID"));
         }
-        blocks.retain(|(block_number, _)| *block_number >= metadata.first_block);
-        let mut journal = Self::new(store, metadata, compaction_threshold_bytes);
+        blocks.retain(|(block_number, _)| *block_number >= self.metadata.first_block);
+        self.written.block = self.metadata.first_block.saturating_sub(1);
         let mut contents = Contents::default();
         for (block_number, block) in blocks {
-            journal.replay(block_number, block, &mut contents)?;
+            self.replay(block_number, block, &mut contents)?;
         }
-        Ok((journal, contents))
+        Ok(contents)
     }
 
     fn replay(
@@ -218,23 +224,44 @@ impl<S: Store> Journal<S> {
         contents: &mut Contents,
     ) -> Result<(), NodeError> {
         let block_bytes = block.len();
-        let (previous_lsn, items) = parse_block(block)?;
-        if block_number != self.next_block
-            || (!self.blocks.is_empty() && previous_lsn != self.last_lsn)
+        let block = Block::parse(self.metadata.disk, block_number, block)?;
+        if block_number != self.next_block()
+            || (!self.blocks.is_empty() && block.previous_lsn != self.last_lsn)
         {
             return Err(NodeError::Damaged("a block is missing or out of order"));
         }
-        self.last_lsn = previous_lsn;
-        for (kind, payload) in items {
-            if kind == RECORD_KIND {
-                self.last_lsn = self.last_lsn.next();
-                if self.last_lsn >= self.metadata.first_record_lsn {
-                    contents.records.push((self.last_lsn, payload));
+        if contents.has_checksums && !block.has_checksum {
+            return Err(NodeError::Damaged("a block has lost its checksum"));
+        }
+        contents.has_checksums = block.has_checksum;
+        self.last_lsn = block.previous_lsn;
+        for (kind, payload) in block.items {
+            match kind {
+                RECORD_KIND => {
+                    self.last_lsn = self.last_lsn.next();
+                    if self.last_lsn >= self.metadata.first_record_lsn {
+                        contents.records.push((self.last_lsn, payload));
+                    }
                 }
-            } else if kind == SNAPSHOT_KIND {
-                let mut input = Decoder::new(payload);
-                contents.snapshot = Some((SnapshotId::take(&mut input)?, input.rest()));
-                self.snapshot_block = Some(block_number);
+                WHOLE_SNAPSHOT_KIND => {
+                    let mut input = Decoder::new(payload);
+                    contents.snapshot =
+                        Some((SnapshotId::take(&mut input)?, alloc::vec![input.rest()]));
+                    self.snapshot_block = Some(block_number);
+                }
+                SNAPSHOT_PART_KIND => contents.snapshot_parts.push((block_number, payload)),
+                SNAPSHOT_END_KIND => {
+                    let (id, part_count): (SnapshotId, u64) =
+                        Field::take(&mut Decoder::new(payload))?;
+                    // A crash leaves surplus parts, and an obsolete snapshot may be partly released.
+                    let mut parts = core::mem::take(&mut contents.snapshot_parts);
+                    if let Some(surplus) = parts.len().checked_sub(part_count as usize) {
+                        let (numbers, parts): (Vec<_>, _) = parts.drain(surplus..).unzip();
+                        self.snapshot_block = numbers.first().copied().or(Some(block_number));
+                        contents.snapshot = Some((id, parts));
+                    }
+                }
+                _ => {}
             }
         }
         self.track_block(block_bytes);
@@ -242,10 +269,16 @@ impl<S: Store> Journal<S> {
     }
 
     #[inline]
+    const fn next_block(&self) -> u64 {
+        self.written.block + 1
+    }
+
+    #[inline]
     fn track_block(&mut self, block_bytes: usize) {
         self.blocks.push_back((self.last_lsn, block_bytes as u64));
         self.stored_bytes += block_bytes as u64;
-        self.next_block += 1;
+        let first_block = self.metadata.first_block;
+        self.written = Position { block: self.next_block(), lsn: self.last_lsn, first_block };
     }
 
     pub(super) const fn last_lsn(&self) -> Lsn {
@@ -255,7 +288,7 @@ impl<S: Store> Journal<S> {
     #[inline]
     fn push_item(&mut self, kind: u8, encode_payload: impl FnOnce(&mut Vec<u8>)) {
         if self.buffer.is_empty() {
-            self.last_lsn.put(&mut self.buffer);
+            block::begin(self.last_lsn, &mut self.buffer);
         }
         self.buffer.extend_from_slice(&[kind, 0, 0, 0, 0]);
         let payload_start = self.buffer.len();
@@ -271,30 +304,90 @@ impl<S: Store> Journal<S> {
         self.last_lsn = self.last_lsn.next();
     }
 
-    pub(super) fn push_snapshot(&mut self, id: SnapshotId, state: &[u8]) {
-        self.push_item(SNAPSHOT_KIND, |out| {
-            id.put(out);
-            out.extend_from_slice(state);
-        });
-        self.snapshot_block = Some(self.next_block);
+    /// Leaves the snapshot's end in the buffer. Its record must follow before the next write.
+    pub(super) fn push_snapshot(&mut self, id: SnapshotId, state: &[u8]) -> Result<(), NodeError> {
+        self.snapshot_block = Some(self.next_block());
+        let mut part_count = 0_u64;
+        for part in state.chunks(SNAPSHOT_PART_BYTES) {
+            if part_count > 0 {
+                self.write_block()?;
+            }
+            self.push_item(SNAPSHOT_PART_KIND, |out| out.extend_from_slice(part));
+            part_count += 1;
+        }
+        self.push_item(SNAPSHOT_END_KIND, |out| (id, part_count).put(out));
+        Ok(())
     }
 
-    /// Makes all buffered items durable.
+    /// Hands all buffered items to the store, which may finish the write later.
     #[inline]
     pub(super) fn write_block(&mut self) -> Result<(), NodeError> {
-        if !self.buffer.is_empty() {
-            self.store.append(self.next_block, &self.buffer).map_err(NodeError::Store)?;
-            self.track_block(self.buffer.len());
-            self.buffer.clear();
-            self.buffer.shrink_to(RETAINED_BUFFER_BYTES);
+        if self.buffer.is_empty() { Ok(()) } else { self.write_with(S::start_append) }
+    }
+
+    #[inline]
+    fn write_with(
+        &mut self,
+        append: impl FnOnce(&mut S, u64, &[u8]) -> Result<WriteStatus, super::StoreError>,
+    ) -> Result<(), NodeError> {
+        let number = self.next_block();
+        block::seal(self.metadata.disk, number, &mut self.buffer);
+        let status = append(&mut self.store, number, &self.buffer).map_err(NodeError::Store)?;
+        self.track_block(self.buffer.len());
+        self.buffer.clear();
+        self.buffer.shrink_to(RETAINED_BUFFER_BYTES);
+        if status == WriteStatus::Pending {
+            self.pending.push_back(self.written);
+            return Ok(());
+        }
+        self.pending.clear();
+        self.on_durable(self.written)
+    }
+
+    #[inline]
+    pub(super) fn has_pending_blocks(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
+    pub(super) fn poll_store(&mut self) -> Result<(), NodeError> {
+        let durable_block = self.store.poll_durable().map_err(NodeError::Store)?;
+        if durable_block > self.written.block {
+            return Err(NodeError::Store("`poll_durable` reported an unwritten block".into()));
+        }
+        while let Some(position) = self.pending.pop_front_if(|next| next.block <= durable_block) {
+            self.on_durable(position)?;
         }
         Ok(())
     }
 
-    pub(super) fn write_metadata(&mut self) -> Result<(), NodeError> {
+    /// Blocks are deleted only once the metadata that declares them released is durable.
+    #[inline]
+    fn on_durable(&mut self, position: Position) -> Result<(), NodeError> {
+        let previous = core::mem::replace(&mut self.durable, position);
+        if position.first_block > previous.first_block {
+            self.store.release(position.first_block).map_err(NodeError::Store)?;
+        }
+        Ok(())
+    }
+
+    fn push_metadata(&mut self) {
         let metadata = self.metadata.clone();
         self.push_item(METADATA_KIND, |out| metadata.put(out));
+    }
+
+    pub(super) fn write_metadata(&mut self) -> Result<(), NodeError> {
+        self.push_metadata();
         self.write_block()
+    }
+
+    /// Writes the first block after a start and waits for it. That also syncs any loaded blocks
+    /// that were still pending when the previous process ended.
+    pub(super) fn write_boot(&mut self) -> Result<(), NodeError> {
+        self.durable.first_block = self.metadata.first_block;
+        self.push_metadata();
+        self.write_with(|store, number, block| {
+            store.append(number, block).map(|()| WriteStatus::Durable)
+        })
     }
 
     #[inline]
@@ -303,7 +396,7 @@ impl<S: Store> Journal<S> {
     }
 
     /// Returns the LSN before which to reclaim. The newest records are spared: most would soon be
-    /// obsolete anyway, and a follower that lags slightly would need a snapshot without them.
+    /// obsolete anyway.
     pub(super) fn begin_compaction(&mut self) -> Option<Lsn> {
         self.compact_at_bytes =
             self.stored_bytes.saturating_mul(2).max(self.compaction_threshold_bytes);
@@ -330,6 +423,6 @@ impl<S: Store> Journal<S> {
         self.write_metadata()?;
         self.compact_at_bytes =
             self.stored_bytes.saturating_mul(2).max(self.compaction_threshold_bytes);
-        self.store.release(self.metadata.first_block).map_err(NodeError::Store)
+        Ok(())
     }
 }

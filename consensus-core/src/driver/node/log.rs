@@ -1,26 +1,21 @@
 //! The requests and events of a node that runs a replicated log. The application sees only its own
 //! commands and its own state: no-ops, membership entries and manifests stay inside the node.
 
-use super::{Node, NodeError, NodeOptions, QueuedInput, Store, journal::Metadata};
+use super::{
+    Node, NodeError, NodeOptions, QueuedInput, Store, journal::Metadata,
+    member_changes::MemberChanges, snapshots::Snapshots, transfer::Transfers,
+};
 use crate::{
-    Algorithm, Epoch, Index, NodeId, Time, Token,
+    Algorithm, Epoch, Index, NodeId, Token,
     contract::replicated_log::{
         Event, Manifest, Member, MemberChange, Membership, Reason, Request, SnapshotId,
     },
     log::{Commands, EntryKind, Run},
 };
-use alloc::{
-    boxed::Box,
-    collections::{BTreeMap, VecDeque},
-    vec::Vec,
-};
+use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
 use bytes::Bytes;
-use core::time::Duration;
 
-const SNAPSHOT_BYTES_MAX: usize = 256 << 20;
 const PROPOSAL_BYTES_MAX: usize = 64 << 20;
-/// The approximate stored size of a run without its entries.
-const RUN_OVERHEAD_BYTES: usize = 32;
 
 /// An event of a [`Node`] that runs a replicated log.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -38,10 +33,11 @@ pub enum LogEvent {
     Restore {
         /// The last entry that the state includes.
         index: Index,
-        /// The bytes that were passed to [`Node::snapshot`].
+        /// The bytes that were passed to [`Node::snapshot_at`].
         state: Bytes,
     },
-    /// Call [`Node::snapshot`], without which the log cannot shrink.
+    /// Call [`Node::snapshot_at`], without which the log cannot shrink. This event comes only when
+    /// all others have been taken.
     SnapshotDue,
     /// Serve this [`Node::read`] from the application's state, which is now recent enough.
     ReadReady {
@@ -57,7 +53,7 @@ pub enum LogEvent {
     },
     /// A snapshot has replaced the proposal's entry, and may or may not include its command.
     OutcomeUnknown {
-        /// The proposal.
+        /// The proposal or membership change.
         token: Token,
     },
     /// The leader known to this node has changed.
@@ -70,6 +66,12 @@ pub enum LogEvent {
     /// The nodes that the transport must reach. The change may not be committed yet: see
     /// [`Node::committed_members`].
     MembersChanged(Box<Membership>),
+    /// This [`Node::change_members`] is committed and in force.
+    #[non_exhaustive]
+    MembersCommitted {
+        /// The change.
+        token: Token,
+    },
 }
 
 /// Raft and Multi-Paxos. Requests take effect in the next [`step`](Self::step). One that is cut off
@@ -124,38 +126,8 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
     pub fn cancel(&mut self, token: Token) {
         self.log.proposals.retain(|proposal| proposal.token != token);
         self.log.pending_reads.retain(|(_, read_token)| *read_token != token);
+        self.log.member_changes.forget(token);
         self.enqueue(Request::Cancel { token });
-    }
-
-    /// Saves the application's `state`, which must reflect exactly the events taken so far. The
-    /// node then shortens its log, and sends the state to peers that are too far behind.
-    ///
-    /// # Errors
-    /// [`NodeError::SnapshotTooLarge`].
-    pub fn snapshot(&mut self, state: impl Into<Bytes>) -> Result<(), NodeError> {
-        let state = state.into();
-        if state.len() > SNAPSHOT_BYTES_MAX {
-            return Err(NodeError::SnapshotTooLarge(state.len()));
-        }
-        // If no change of state is queued, the state also covers the no-ops after its last command.
-        let changes_state = |event: &LogEvent| {
-            matches!(event, LogEvent::Committed { .. } | LogEvent::Restore { .. })
-        };
-        let (index, epoch) = match self.events.iter().any(changes_state) {
-            true => self.log.last_applied,
-            false => self.log.last_delivered,
-        };
-        // The protocol fills in the memberships, and ignores a snapshot that is not its newest.
-        let manifest = Manifest {
-            id: SnapshotId(u128::from(self.id().0) << 64 | u128::from(index.0)),
-            index,
-            epoch,
-            members: Membership::default(),
-            coming: Vec::new(),
-            size: state.len() as u64,
-        };
-        self.queued_inputs.push(QueuedInput::Snapshot(Box::new(manifest), state));
-        Ok(())
     }
 
     /// This node and its store, for [`MemberChange::AddLearner`] at the leader.
@@ -164,8 +136,8 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
         Member { node: self.id(), disk: self.journal.metadata.disk, context: Bytes::new() }
     }
 
-    /// Changes the membership atomically, at the leader. Unless it is [rejected](LogEvent::Rejected)
-    /// or the leader fails, the change appears in [`committed_members`](Self::committed_members).
+    /// Changes the membership atomically, at the leader. The token comes back in
+    /// [`LogEvent::MembersCommitted`], [`LogEvent::Rejected`] or [`LogEvent::OutcomeUnknown`].
     pub fn change_members(&mut self, token: Token, changes: impl Into<Vec<MemberChange>>) {
         let changes = changes.into();
         // A node that joins accepts only an entry that names its store.
@@ -173,7 +145,7 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
         if changes.iter().any(lacks_disk) {
             return self.reject(Some(token));
         }
-        self.enqueue(Request::ChangeMembers { token, changes });
+        self.queued_inputs.push(QueuedInput::ChangeMembers(token, changes));
     }
 
     /// The newest membership that this node knows. `None` while a change is in progress, and on a
@@ -211,21 +183,15 @@ struct Proposal {
 #[allow(unnameable_types, reason = "only a sealed trait mentions it")]
 pub struct LogState {
     /// The last committed entry, of any kind, whose events are queued or taken.
-    last_delivered: (Index, Epoch),
-    /// The last command that the application has taken.
-    last_applied: (Index, Epoch),
+    pub(super) last_delivered: Index,
     /// Sorted by index.
     proposals: VecDeque<Proposal>,
     /// Confirmed reads that wait for an index, sorted by it.
     pending_reads: VecDeque<(Index, Token)>,
     leader: Option<NodeId>,
-    /// Oldest first. Between steps there is at most one.
-    snapshots: Vec<(SnapshotId, Bytes)>,
-    pub(super) snapshots_to_send: Vec<(NodeId, Box<Manifest>)>,
-    /// The last snapshot sent to each peer, and until when it counts as in flight.
-    snapshot_transfers: BTreeMap<NodeId, (SnapshotId, Time)>,
-    bytes_since_snapshot: u64,
-    snapshot_threshold_bytes: u64,
+    pub(super) snapshots: Snapshots,
+    pub(super) transfers: Transfers,
+    pub(super) member_changes: MemberChanges,
 }
 
 impl LogState {
@@ -233,7 +199,7 @@ impl LogState {
         snapshot: Option<(SnapshotId, Bytes)>,
         snapshot_threshold_bytes: u64,
     ) -> Self {
-        Self { snapshots: Vec::from_iter(snapshot), snapshot_threshold_bytes, ..Self::default() }
+        Self { snapshots: Snapshots::new(snapshot, snapshot_threshold_bytes), ..Self::default() }
     }
 
     #[inline]
@@ -263,9 +229,12 @@ impl LogState {
             Event::MembersChanged { members, .. } => {
                 events.push_back(LogEvent::MembersChanged(members))
             }
-            Event::SendSnapshot { to, manifest } => self.snapshots_to_send.push((to, manifest)),
+            Event::SendSnapshot { to, manifest } => self.transfers.orders.push((to, manifest)),
             Event::Restore(manifest) => self.on_restore(&manifest, events),
             Event::Rejected { token, reason } => {
+                if let Some(token) = token {
+                    self.member_changes.forget(token);
+                }
                 events.push_back(LogEvent::Rejected { token, reason })
             }
         }
@@ -275,9 +244,11 @@ impl LogState {
     fn on_committed(&mut self, entries: Run, events: &mut VecDeque<LogEvent>) {
         let (mut next_index, last_index) = (entries.first(), entries.last());
         let has_commands = entries.kind() == EntryKind::Command;
-        self.last_delivered = (last_index, entries.epoch());
-        self.bytes_since_snapshot +=
-            (RUN_OVERHEAD_BYTES + entries.count() + entries.payload_bytes()) as u64;
+        self.last_delivered = last_index;
+        self.snapshots.on_committed(&entries);
+        if entries.kind() == EntryKind::Membership {
+            self.member_changes.on_membership_committed(&entries);
+        }
         // Splits the run around this node's proposals. `token` belongs to the entry at `next_index`.
         let mut token = None;
         while let Some(proposal) =
@@ -311,22 +282,13 @@ impl LogState {
             events.push_back(LogEvent::Committed { commands, token });
         }
         self.release_reads(events);
-        // A large state is saved less often, so that snapshots take at most half of the writes.
-        let log_exceeds_snapshot =
-            |(_, state): &(_, Bytes)| self.bytes_since_snapshot > state.len() as u64;
-        if self.bytes_since_snapshot > self.snapshot_threshold_bytes
-            && self.snapshots.last().is_none_or(log_exceeds_snapshot)
-        {
-            self.bytes_since_snapshot = 0;
-            events.push_back(LogEvent::SnapshotDue);
-        }
     }
 
     #[cold]
     fn on_restore(&mut self, manifest: &Manifest, events: &mut VecDeque<LogEvent>) {
-        let (index, state) = (manifest.index, self.snapshot(manifest.id));
-        let state = state.expect("an adopted snapshot is kept until the end of the step");
-        self.last_delivered = (index, manifest.epoch);
+        let index = manifest.index;
+        let state = self.snapshots.on_restore(manifest);
+        self.last_delivered = index;
         events.push_back(LogEvent::Restore { index, state });
         while let Some(Proposal { token, .. }) =
             self.proposals.pop_front_if(|proposal| proposal.index <= index)
@@ -339,51 +301,9 @@ impl LogState {
     #[inline]
     fn release_reads(&mut self, events: &mut VecDeque<LogEvent>) {
         while let Some((_, token)) =
-            self.pending_reads.pop_front_if(|(index, _)| *index <= self.last_delivered.0)
+            self.pending_reads.pop_front_if(|(index, _)| *index <= self.last_delivered)
         {
             events.push_back(LogEvent::ReadReady { token });
         }
-    }
-
-    /// After a `Restore`, `last_applied` trails the protocol's snapshot, so another snapshot of the
-    /// same state is ignored.
-    #[inline]
-    pub(super) fn on_event_taken(&mut self, event: &LogEvent) {
-        if let LogEvent::Committed { commands, .. } = event {
-            self.last_applied = (commands.last(), commands.epoch());
-        }
-    }
-
-    pub(super) fn snapshot(&self, id: SnapshotId) -> Option<Bytes> {
-        let (_, state) = self.snapshots.iter().find(|(other_id, _)| *other_id == id)?;
-        Some(state.clone())
-    }
-
-    pub(super) fn add_snapshot(&mut self, id: SnapshotId, state: Bytes) {
-        self.snapshots.push((id, state));
-        self.bytes_since_snapshot = 0;
-    }
-
-    pub(super) fn drop_old_snapshots(&mut self) {
-        self.snapshots.drain(..self.snapshots.len().saturating_sub(1));
-    }
-
-    #[inline]
-    pub(super) fn has_snapshot_work(&self) -> bool {
-        !self.snapshots_to_send.is_empty() || self.snapshots.len() > 1
-    }
-
-    /// Returns false if the snapshot may still be in flight to `peer`, at 1 MB per second. The
-    /// protocols repeat `SendSnapshot` until it arrives, and copies would clog a slow link.
-    pub(super) fn begin_transfer(&mut self, peer: NodeId, manifest: &Manifest, now: Time) -> bool {
-        let previous_transfer = self.snapshot_transfers.get(&peer);
-        if previous_transfer
-            .is_some_and(|(id, in_flight_until)| *id == manifest.id && now < *in_flight_until)
-        {
-            return false;
-        }
-        self.snapshot_transfers
-            .insert(peer, (manifest.id, now + Duration::from_micros(manifest.size)));
-        true
     }
 }

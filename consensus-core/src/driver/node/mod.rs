@@ -5,31 +5,44 @@
 //! `examples/standalone.rs`. Snapshots and membership are in `docs/guides/own-transport.md`.
 
 mod adapter;
+mod block;
+mod checkpoints;
+mod checksum;
 mod conformance;
+mod download;
 mod error;
 mod journal;
 mod log;
+mod member_changes;
 mod peers;
+mod snapshots;
 mod step;
 mod store;
+mod transfer;
 #[cfg(feature = "wal")]
 mod wal_store;
 
 pub use adapter::{EventOf, NodeProtocol};
-pub use conformance::{StoreViolation, check_store};
-pub use error::{DropReason, NodeError};
+pub use conformance::{StoreViolation, check_store, check_wiped_store};
+pub use error::{DropReason, NodeError, OpenFailure};
 pub use log::LogEvent;
-pub use store::{MemoryStore, Store, StoreError};
+pub use store::{MemoryStore, Store, StoreError, WriteStatus};
 #[cfg(feature = "wal")]
 pub use wal_store::WalStore;
 
 use crate::{
-    Lsn, Members, NodeId, Protocol, Stepper, Time, Timers, admission::OwnDisk,
-    contract::replicated_log::Manifest, hot_vec,
+    Contract, Lsn, Members, NodeId, Protocol, Stepper, Time, Timers, Token,
+    admission::OwnDisk,
+    contract::{
+        atomic_commit::Transaction,
+        replicated_log::{Manifest, MemberChange},
+    },
+    hot_vec,
 };
 use adapter::{Adapter as _, DirectRequest};
 use alloc::{boxed::Box, collections::VecDeque, string::ToString, vec::Vec};
 use bytes::Bytes;
+use checkpoints::Checkpoints;
 use core::{fmt, time::Duration};
 use journal::{Contents, Journal, Metadata};
 use log::LogState;
@@ -63,6 +76,8 @@ enum QueuedInput<P: Protocol> {
     Message(NodeId, Bytes),
     Request(P::Request),
     Snapshot(Box<Manifest>, Bytes),
+    Checkpoint(Transaction, Bytes),
+    ChangeMembers(Token, Vec<MemberChange>),
     Unreachable(NodeId),
     Start,
 }
@@ -75,7 +90,8 @@ enum QueuedInput<P: Protocol> {
 ///    ([`propose`](Self::propose) for a replicated log, otherwise [`request`](Self::request)).
 /// 2. Call [`step`](Self::step), which writes to the store and sends messages.
 /// 3. Handle every [`next_event`](Self::next_event), in order.
-/// 4. Wait for the next input, or until the [`deadline`](Self::deadline).
+/// 4. Wait for the next input, for a [pending write](Store::start_append) to finish, or until the
+///    [`deadline`](Self::deadline).
 ///
 /// There is no shutdown: dropping a node is as safe as a crash.
 pub struct Node<P: NodeProtocol, S> {
@@ -84,8 +100,13 @@ pub struct Node<P: NodeProtocol, S> {
     journal: Journal<S>,
     peers: Peers,
     log: LogState,
+    checkpoints: Checkpoints,
     timers: Timers<P::Timer>,
     queued_inputs: Vec<QueuedInput<P>>,
+    /// Messages that wait for the block that records their sender's disk.
+    deferred_messages: Vec<QueuedInput<P>>,
+    /// They are tried again once a later block than this is durable.
+    deferred_at_block: u64,
     events: VecDeque<EventOf<P>>,
     now: Time,
     /// When the buffered lazy records must be written.
@@ -97,6 +118,8 @@ pub struct Node<P: NodeProtocol, S> {
 }
 
 impl<P: NodeProtocol, S: Store> Node<P, S> {
+    const IS_LOG: bool = matches!(P::CONTRACT, Contract::ReplicatedLog);
+
     /// Creates node `id` of a new cluster on a blank store. All `members` must be given the same
     /// list.
     ///
@@ -127,13 +150,32 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         store: S,
         options: impl Into<NodeOptions<P::Options>>,
     ) -> Result<Self, NodeError> {
+        Self::try_open(id, store, options).map_err(|failure| failure.error)
+    }
+
+    /// Like [`open`](Self::open), but a failure returns the store, for example to
+    /// [`join`](Self::join) with a blank one.
+    ///
+    /// # Errors
+    /// As `open`.
+    pub fn try_open(
+        id: NodeId,
+        store: S,
+        options: impl Into<NodeOptions<P::Options>>,
+    ) -> Result<Self, OpenFailure<S>> {
         let options = options.into();
-        let (journal, contents) = Journal::open(store, options.compact_bytes)?;
-        let Metadata { node, protocol, .. } = &journal.metadata;
-        if *node != id || protocol != P::NAME {
-            return Err(NodeError::ForeignStore { node: *node, protocol: protocol.clone() });
+        let mut journal = Journal::new(store, Metadata::default(), options.compact_bytes);
+        let recovered = journal.load().and_then(|contents| {
+            let Metadata { node, protocol, .. } = &journal.metadata;
+            if *node != id || protocol != P::NAME {
+                return Err(NodeError::ForeignStore { node: *node, protocol: protocol.clone() });
+            }
+            Self::recover(&mut journal, contents, &options)
+        });
+        match recovered {
+            Ok(recovered) => Ok(Self::assemble(journal, recovered, options.seed)),
+            Err(error) => Err(OpenFailure { error, store: journal.store }),
         }
-        Self::start(journal, contents, &options)
     }
 
     fn format(
@@ -147,15 +189,16 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         if metadata.disk.0 == 0 {
             return Err(NodeError::Config("the store's ID must be random, not zero".into()));
         }
-        let journal = Journal::create(store, metadata, options.compact_bytes)?;
-        Self::start(journal, Contents::default(), &options)
+        let mut journal = Journal::create(store, metadata, options.compact_bytes)?;
+        let recovered = Self::recover(&mut journal, Contents::default(), &options)?;
+        Ok(Self::assemble(journal, recovered, options.seed))
     }
 
-    fn start(
-        mut journal: Journal<S>,
+    fn recover(
+        journal: &mut Journal<S>,
         contents: Contents,
         options: &NodeOptions<P::Options>,
-    ) -> Result<Self, NodeError> {
+    ) -> Result<(P, Peers, LogState), NodeError> {
         let metadata = &mut journal.metadata;
         let next_boot = metadata.boot.0.checked_add(1);
         metadata.boot.0 = next_boot.ok_or(NodeError::Damaged("the boot number is out of range"))?;
@@ -166,7 +209,8 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         let mut settings = P::cluster_settings(&options.protocol);
         metadata.pin_settings(&settings)?;
         let mut protocol = P::recover(config, metadata.boot, contents.decode_records()?)?;
-        if protocol.snapshot() != contents.snapshot.as_ref().map(|(id, _)| *id) {
+        let snapshot = contents.into_snapshot();
+        if protocol.snapshot() != snapshot.as_ref().map(|(id, _)| *id) {
             return Err(NodeError::Damaged("the snapshot does not match the log"));
         }
         let own_disk = if members.contains(metadata.node) {
@@ -178,24 +222,36 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         };
         protocol.set_own_disk(own_disk);
         let peers = Peers::new(metadata.node, own_disk, settings, &protocol);
-        let incarnation = u64::from(metadata.node.0) << 48 | u64::from(metadata.boot.0) << 16;
         // The boot number must be durable before a ballot or a transaction ID contains it.
-        journal.write_metadata()?;
-        Ok(Self {
+        journal.write_boot()?;
+        Ok((protocol, peers, LogState::new(snapshot, options.compact_bytes)))
+    }
+
+    fn assemble(
+        journal: Journal<S>,
+        (protocol, peers, log): (P, Peers, LogState),
+        seed: u64,
+    ) -> Self {
+        let Metadata { node, boot, .. } = journal.metadata;
+        let incarnation = u64::from(node.0) << 48 | u64::from(boot.0) << 16;
+        Self {
             protocol,
             stepper: Stepper::new(journal.last_lsn()),
+            checkpoints: Checkpoints::new(journal.last_lsn() > Lsn::ZERO),
             journal,
             peers,
-            log: LogState::new(contents.snapshot, options.compact_bytes),
+            log,
+            deferred_messages: Vec::new(),
+            deferred_at_block: 0,
             timers: Timers::default(),
             queued_inputs: alloc::vec![QueuedInput::Start],
             events: VecDeque::new(),
             now: Time::ZERO,
             write_deadline: None,
             reclaim_target: None,
-            rng_state: options.seed ^ incarnation,
+            rng_state: seed ^ incarnation,
             is_stopped: false,
-        })
+        }
     }
 
     /// Queues a message for the next step. Your transport must have authenticated `from`. It may
@@ -211,7 +267,9 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     where
         P::Request: DirectRequest,
     {
-        self.enqueue(request);
+        if P::Event::admit(&request, &mut self.checkpoints) {
+            self.enqueue(request);
+        }
     }
 
     #[inline]
@@ -228,8 +286,11 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     /// protocol's [contract](crate::contract).
     #[inline]
     pub fn next_event(&mut self) -> Option<EventOf<P>> {
-        let event = self.events.pop_front()?;
-        P::Event::on_taken(&event, &mut self.log);
+        let Some(event) = self.events.pop_front() else {
+            // Comes last, so that a caller who collects the events has applied all others by then.
+            return self.log.snapshots.take_due_event().and_then(P::Event::log_event);
+        };
+        P::Event::on_taken(&event, &mut self.log, &mut self.checkpoints);
         Some(event)
     }
 
@@ -238,13 +299,18 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     #[inline]
     #[must_use]
     pub fn deadline(&self) -> Option<Duration> {
-        if !self.queued_inputs.is_empty() {
+        if !self.queued_inputs.is_empty() || self.has_unreported_sync() {
             return Some(self.now.since(Time::ZERO));
         }
-        let reclaim_deadline = self.reclaim_target.map(|_| self.now + RECLAIM_INTERVAL);
+        // A replicated log reclaims in one step, and only a log has transfers.
+        let work_deadline = if Self::IS_LOG {
+            self.log.transfers.deadline()
+        } else {
+            self.reclaim_target.map(|_| self.now + RECLAIM_INTERVAL)
+        };
         let earlier_of = |a: Option<Time>, b: Option<Time>| a.min(b).or(a).or(b);
         let deadline =
-            earlier_of(self.timers.next(), earlier_of(self.write_deadline, reclaim_deadline))?;
+            earlier_of(self.timers.next(), earlier_of(self.write_deadline, work_deadline))?;
         Some(deadline.since(Time::ZERO))
     }
 
@@ -281,6 +347,11 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     #[must_use]
     pub const fn store(&self) -> &S {
         &self.journal.store
+    }
+
+    /// The store, for example to sync it or to reach your own data in it. Leave the blocks alone.
+    pub const fn store_mut(&mut self) -> &mut S {
+        &mut self.journal.store
     }
 
     /// Stops the node as a crash would, and returns its store.

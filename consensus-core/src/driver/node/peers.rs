@@ -9,7 +9,7 @@ use super::{
     journal::{Metadata, RETAINED_BUFFER_BYTES},
 };
 use crate::{
-    Algorithm, DecodeError, Decoder, DiskId, Field, Index, NodeId,
+    Algorithm, Contract, DecodeError, Decoder, DiskId, Field, Index, Lsn, NodeId,
     admission::{Claim, OwnDisk, PeerHistory, Roster, Standing, admit},
     options::conflicting_setting,
 };
@@ -18,10 +18,12 @@ use bytes::Bytes;
 
 const HEADER_VERSION: u8 = 1;
 
-/// The body is a message of the protocol.
+/// The body is a message of the protocol. The other kinds transfer snapshots.
 pub(super) const KIND_PROTOCOL: u8 = 1;
-/// The body is a manifest, followed by the application's state.
-pub(super) const KIND_SNAPSHOT: u8 = 2;
+
+/// Listed among the settings by a node that pulls snapshots in chunks. Release 0.1.3 ignores
+/// unknown settings, but would reject another header version.
+const PULLS_SNAPSHOTS: &str = "pull";
 
 #[derive(Default)]
 struct Peer {
@@ -35,9 +37,24 @@ struct Peer {
     /// That disk, while it is still admitted. A response names it, so that the peer's next disk
     /// cannot take the response as its own.
     admitted_disk: Option<DiskId>,
+    /// Messages that wait for a record up to this LSN were meant for an earlier disk.
+    replaced_at: Lsn,
+    /// The block that records the peer's initial disk, if it was written since the start.
+    bootstrap_block: u64,
+    /// `None` until a header was accepted.
+    pulls_snapshots: Option<bool>,
 }
 
 impl Peer {
+    fn set_admitted_disk(&mut self, disk: Option<DiskId>, held_lsn: Lsn) {
+        if self.admitted_disk.is_some() && self.admitted_disk != disk {
+            self.replaced_at = held_lsn;
+        }
+        self.admitted_disk = disk;
+        self.incoming_header.clear();
+        self.outgoing_header.clear();
+    }
+
     fn admits(&self, claim: &Claim, rosters: Option<&[Roster]>, metadata: &Metadata) -> bool {
         let history = PeerHistory::new(metadata.bootstrap_disk(self.id), self.claim.as_ref());
         admit(rosters, self.id, claim, history).is_ok()
@@ -53,6 +70,10 @@ pub(super) struct Peers {
     rosters_version: u64,
     /// The rosters have changed since `standing` was computed.
     pub(super) is_standing_stale: bool,
+    /// The next standing, and the block that must be durable before this node claims it.
+    pending_standing: Option<(u64, Standing)>,
+    /// The record for which the newest held messages of earlier steps wait.
+    pub(super) held_lsn: Lsn,
     dropped_messages: BTreeMap<NodeId, (u64, DropReason)>,
     buffer: Vec<u8>,
 }
@@ -69,6 +90,9 @@ impl Peers {
         protocol: &P,
     ) -> Self {
         settings.insert(0, ("protocol", P::NAME.into()));
+        if P::CONTRACT == Contract::ReplicatedLog {
+            settings.push((PULLS_SNAPSHOTS, String::new()));
+        }
         let settings = settings.into_iter().map(|(name, value)| (name.into(), value));
         Self {
             node,
@@ -78,6 +102,8 @@ impl Peers {
             peers: Vec::new(),
             rosters_version: protocol.rosters_version(),
             is_standing_stale: false,
+            pending_standing: None,
+            held_lsn: Lsn::ZERO,
             dropped_messages: BTreeMap::new(),
             buffer: Vec::new(),
         }
@@ -91,9 +117,46 @@ impl Peers {
         })
     }
 
-    /// Returns a buffer that holds the start of a message, for the caller to append the body.
     #[inline]
-    pub(super) fn begin_message(&mut self, to: NodeId, kind: u8) -> &mut Vec<u8> {
+    fn peer(&self, id: NodeId) -> Option<&Peer> {
+        self.peers.iter().find(|peer| peer.id == id)
+    }
+
+    pub(super) fn admitted_disk(&self, id: NodeId) -> Option<DiskId> {
+        self.peer(id)?.admitted_disk
+    }
+
+    pub(super) fn pulls_snapshots(&self, id: NodeId) -> Option<bool> {
+        self.peer(id)?.pulls_snapshots
+    }
+
+    /// Whether messages that wait for records after `durable_lsn` may be meant for an earlier disk.
+    #[inline]
+    pub(super) fn was_replaced_after(&self, id: NodeId, durable_lsn: Lsn) -> bool {
+        self.held_lsn > durable_lsn
+            && self.peer(id).is_some_and(|peer| peer.replaced_at > durable_lsn)
+    }
+
+    pub(super) fn set_bootstrap_block(&mut self, id: NodeId, block_number: u64) {
+        let position = self.peer_position_or_insert(id);
+        self.peers[position].bootstrap_block = block_number;
+    }
+
+    /// Lets later messages with this checked header skip the checks. Returns false instead if the
+    /// block that records the peer's disk is not durable yet.
+    pub(super) fn accept_header(&mut self, id: NodeId, header: &[u8], durable_block: u64) -> bool {
+        let position = self.peer_position_or_insert(id);
+        let peer = &mut self.peers[position];
+        let is_recorded = peer.bootstrap_block <= durable_block;
+        if is_recorded {
+            peer.incoming_header = header.into();
+        }
+        is_recorded
+    }
+
+    /// Returns a buffer that holds a header, for the caller to append the kind and the body.
+    #[inline]
+    pub(super) fn begin_message(&mut self, to: NodeId) -> &mut Vec<u8> {
         self.buffer.clear();
         match self.peers.iter().find(|peer| peer.id == to) {
             Some(peer) if !peer.outgoing_header.is_empty() => {
@@ -101,7 +164,6 @@ impl Peers {
             }
             _ => self.encode_header(to),
         }
-        self.buffer.push(kind);
         &mut self.buffer
     }
 
@@ -132,7 +194,7 @@ impl Peers {
     /// The length of the header of `message`, if the same header was already accepted.
     #[inline]
     pub(super) fn known_header_len(&self, from: NodeId, message: &[u8]) -> Option<usize> {
-        let header = &self.peers.iter().find(|peer| peer.id == from)?.incoming_header;
+        let header = &self.peer(from)?.incoming_header;
         (!header.is_empty() && message.starts_with(header)).then_some(header.len())
     }
 
@@ -166,7 +228,7 @@ impl Peers {
             return Err(DropReason::Misrouted);
         }
         let sender_settings = BTreeMap::from_iter(sender_settings);
-        for (name, value) in &self.settings {
+        for (name, value) in self.settings.iter().filter(|(name, _)| name != PULLS_SNAPSHOTS) {
             if let Some((name, _)) = conflicting_setting(name, value, &sender_settings) {
                 return Err(DropReason::SettingDiffers(name.into()));
             }
@@ -186,16 +248,13 @@ impl Peers {
         if !peer.claim.as_ref().is_some_and(is_stronger_claim) {
             peer.claim = Some(claim.clone());
         }
-        peer.admitted_disk = Some(sender_disk);
-        peer.outgoing_header.clear();
-        peer.incoming_header.clear();
+        peer.set_admitted_disk(Some(sender_disk), self.held_lsn);
+        peer.pulls_snapshots = Some(sender_settings.contains_key(PULLS_SNAPSHOTS));
         // Checked last, or two nodes that each know the other's old disk would never recover.
         if receiver_disk.is_some_and(|disk| disk != self.disk.id()) {
             return Err(DropReason::ReceiverReplaced);
         }
-        let header_len = message.len() - input.remaining();
-        peer.incoming_header.extend_from_slice(&message[..header_len]);
-        Ok((header_len, claim))
+        Ok((message.len() - input.remaining(), claim))
     }
 
     /// Applies the admission rule again if the membership has changed.
@@ -213,19 +272,27 @@ impl Peers {
         for peer in &mut self.peers {
             let claim = peer.claim.as_ref();
             let admitted_claim = claim.filter(|claim| peer.admits(claim, Some(&rosters), metadata));
-            peer.admitted_disk = admitted_claim.map(|claim| claim.disk);
-            peer.incoming_header.clear();
-            peer.outgoing_header.clear();
+            peer.set_admitted_disk(admitted_claim.map(|claim| claim.disk), self.held_lsn);
         }
     }
 
-    /// Updates this node's claim. All of the protocol's records must be durable.
+    /// Computes this node's next claim. The blocks up to `last_block` must hold all records.
     #[cold]
-    pub(super) fn update_standing(&mut self, protocol: &impl Algorithm) {
-        self.standing = Claim::of(self.disk, &protocol.rosters()).standing;
+    pub(super) fn prepare_standing(&mut self, protocol: &impl Algorithm, last_block: u64) {
+        let standing = Claim::of(self.disk, &protocol.rosters()).standing;
+        self.pending_standing = Some((last_block, standing));
         self.is_standing_stale = false;
-        for peer in &mut self.peers {
-            peer.outgoing_header.clear();
+    }
+
+    #[inline]
+    pub(super) fn update_standing(&mut self, durable_block: u64) {
+        if let Some((_, standing)) =
+            self.pending_standing.take_if(|(block, _)| *block <= durable_block)
+        {
+            self.standing = standing;
+            for peer in &mut self.peers {
+                peer.outgoing_header.clear();
+            }
         }
     }
 

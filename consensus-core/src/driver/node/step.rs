@@ -4,15 +4,13 @@ use super::{
     EventOf, Node, NodeError, NodeProtocol, QueuedInput, Store,
     adapter::Adapter as _,
     log::LogState,
-    peers::{KIND_PROTOCOL, KIND_SNAPSHOT, Peers},
+    peers::{KIND_PROTOCOL, Peers},
 };
 use crate::{
-    Contract, DecodeError, Decoder, Field, Input, Lsn, NodeId, Outlet, Time, Wire,
-    admission::Standing,
-    contract::replicated_log::{Manifest, Request, SnapshotId},
-    hot_vec,
+    DecodeError, Input, Lsn, NodeId, Outlet, Time, Wire, admission::Standing,
+    contract::replicated_log::Request, hot_vec,
 };
-use alloc::{boxed::Box, collections::VecDeque};
+use alloc::collections::VecDeque;
 use bytes::{Buf as _, Bytes};
 use core::{mem, ops::RangeInclusive, time::Duration};
 
@@ -26,6 +24,8 @@ struct NodeOutlet<'a, P: NodeProtocol, F> {
     events: &'a mut VecDeque<EventOf<P>>,
     release_before: &'a mut Option<Lsn>,
     send: &'a mut F,
+    /// If the output was held by the gate: the durable LSN at that time.
+    held_since: Option<Lsn>,
 }
 
 impl<P: NodeProtocol, F: FnMut(NodeId, &[u8])> Outlet<P::Message, P::Event>
@@ -33,7 +33,12 @@ impl<P: NodeProtocol, F: FnMut(NodeId, &[u8])> Outlet<P::Message, P::Event>
 {
     #[inline]
     fn message(&mut self, to: NodeId, message: P::Message) {
-        let buffer = self.peers.begin_message(to, KIND_PROTOCOL);
+        // The header would name the peer's new disk, which must not get its predecessor's responses.
+        if self.held_since.is_some_and(|lsn| self.peers.was_replaced_after(to, lsn)) {
+            return;
+        }
+        let buffer = self.peers.begin_message(to);
+        buffer.push(KIND_PROTOCOL);
         message.encode(buffer);
         (self.send)(to, buffer);
     }
@@ -64,8 +69,9 @@ fn draw_delay(rng_state: &mut u64, range: RangeInclusive<Duration>) -> Duration 
 }
 
 impl<P: NodeProtocol, S: Store> Node<P, S> {
-    /// Handles the queued inputs and the expired timers as one batch, and waits for the store. The
-    /// more inputs a step has, the fewer writes and messages each of them costs.
+    /// Handles the queued inputs and the expired timers as one batch, and writes to the store. It
+    /// waits for the write unless the store [finishes it later](Store::start_append). The more
+    /// inputs a step has, the fewer writes and messages each of them costs.
     ///
     /// `now` is the time since any fixed instant on a monotonic clock, read after the inputs were
     /// queued. `send` gets each outgoing message with its receiver, as soon as it is safe to send:
@@ -88,12 +94,29 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         }
         // Stays set after an error or a panic.
         (self.now, self.is_stopped) = (now, true);
+        let mut release_before = None;
+        if self.journal.has_pending_blocks() {
+            self.peers.held_lsn = self.stepper.effects.forced_lsn;
+            self.journal.poll_store()?;
+            self.resume_after_write();
+        }
+        if self.has_unreported_sync() {
+            self.report_sync(&mut release_before, &mut send);
+        }
         let mut queued_inputs = mem::take(&mut self.queued_inputs);
-        let mut has_new_peer = false;
+        let mut result = Ok(());
         hot_vec::drain_each(&mut queued_inputs, |input| {
-            self.handle_queued(input, &mut has_new_peer)
+            if result.is_ok()
+                && let Err(error) = self.handle_queued(input)
+            {
+                result = Err(error);
+            }
         });
+        result?;
         self.queued_inputs = queued_inputs;
+        if Self::IS_LOG && self.log.transfers.is_active() {
+            self.install_download()?;
+        }
         if self.timers.next().is_some_and(|deadline| deadline <= now) {
             // The inputs may have reset or cancelled the expired timers.
             self.update_timers();
@@ -104,132 +127,141 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         if self.reclaim_target.is_some() || self.journal.is_compaction_due() {
             self.reclaim();
         }
-        if has_new_peer {
-            // Remember the peer's disk before any output relies on its vote. The records go along,
-            // because a buffered snapshot must not be written without its record.
-            self.buffer_records();
-            self.journal.write_metadata()?;
-        }
-        self.finish_batch(&mut send)?;
+        self.finish_batch(release_before, &mut send)?;
         self.update_timers();
-        if self.log.has_snapshot_work() {
-            self.send_snapshots(&mut send);
+        if Self::IS_LOG && self.log.transfers.is_active() {
+            self.advance_transfers(&mut send);
+        }
+        if Self::IS_LOG && !self.log.member_changes.is_empty() {
+            self.end_member_changes();
         }
         self.peers.sync_with_rosters(&self.protocol, &self.journal.metadata);
         if self.peers.is_standing_stale {
             self.journal.write_block()?;
-            self.peers.update_standing(&self.protocol);
+            self.peers.prepare_standing(&self.protocol, self.journal.written.block);
         }
+        self.resume_after_write();
         self.is_stopped = false;
         Ok(())
     }
 
-    #[inline(always)]
-    fn handle(&mut self, input: Input<P>) {
-        self.protocol.handle(self.now, input, &mut self.stepper.effects);
-    }
-
-    #[inline(always)]
-    fn handle_queued(&mut self, input: QueuedInput<P>, has_new_peer: &mut bool) {
-        match input {
-            QueuedInput::Message(from, message) => self.handle_message(from, message, has_new_peer),
-            QueuedInput::Request(request) => self.handle(Input::Request(request)),
-            QueuedInput::Snapshot(manifest, state) => {
-                self.offer_snapshot(manifest.id, state, Request::SnapshotTaken(manifest));
-            }
-            QueuedInput::Unreachable(peer) => self.handle(Input::Unreachable(peer)),
-            QueuedInput::Start => self.handle(Input::Start),
+    /// Continues the work that waits for a block rather than for a record, which the gate cannot hold.
+    #[inline]
+    fn resume_after_write(&mut self) {
+        let durable_block = self.journal.durable.block;
+        self.peers.update_standing(durable_block);
+        if !self.deferred_messages.is_empty() && durable_block > self.deferred_at_block {
+            self.queued_inputs.splice(..0, self.deferred_messages.drain(..));
         }
     }
 
     #[inline]
-    fn handle_message(&mut self, from: NodeId, mut message: Bytes, has_new_peer: &mut bool) {
-        // An earlier input of this batch may have replaced the sender's disk.
-        self.peers.sync_with_rosters(&self.protocol, &self.journal.metadata);
-        let known_header_len = self.peers.known_header_len(from, &message);
-        let Some(header_len) =
-            known_header_len.or_else(|| self.admit(from, &message, has_new_peer))
-        else {
-            return;
+    pub(super) fn has_unreported_sync(&self) -> bool {
+        self.journal.durable.lsn > self.stepper.durable()
+    }
+
+    /// Begins a batch by opening the gate, as [`Stepper::step`](crate::Stepper::step) would.
+    #[inline]
+    fn report_sync(
+        &mut self,
+        release_before: &mut Option<Lsn>,
+        send: &mut impl FnMut(NodeId, &[u8]),
+    ) {
+        let mut outlet = NodeOutlet::<P, _> {
+            peers: &mut self.peers,
+            log: &mut self.log,
+            events: &mut self.events,
+            release_before,
+            send,
+            held_since: Some(self.stepper.durable()),
         };
-        if message.get(header_len) == Some(&KIND_PROTOCOL) {
-            message.advance(header_len + 1);
-            match Wire::decode(message) {
-                Ok(message) => self.handle(Input::Receive { from, message }),
-                Err(error) => self.peers.count_drop(from, error.into()),
+        let durable_lsn = self.journal.durable.lsn;
+        self.stepper.gate.open(durable_lsn, &mut self.stepper.effects, &mut outlet);
+        self.handle(Input::Durable(durable_lsn));
+    }
+
+    #[inline(always)]
+    pub(super) fn handle(&mut self, input: Input<P>) {
+        self.protocol.handle(self.now, input, &mut self.stepper.effects);
+    }
+
+    #[inline(always)]
+    fn handle_queued(&mut self, input: QueuedInput<P>) -> Result<(), NodeError> {
+        match input {
+            QueuedInput::Message(from, message) => self.handle_message(from, message)?,
+            QueuedInput::Request(request) => self.handle(Input::Request(request)),
+            QueuedInput::Snapshot(manifest, state) => {
+                self.offer_snapshot(manifest.id, state, Request::SnapshotTaken(manifest))?;
             }
-        } else if let Err(error) = self.receive_snapshot(from, message.slice(header_len..)) {
-            self.peers.count_drop(from, error.into());
+            QueuedInput::Checkpoint(last_commit, state) => {
+                if !self.protocol.checkpoint_at(last_commit, state, &mut self.stepper.effects) {
+                    self.checkpoints.skipped_count += 1;
+                }
+            }
+            QueuedInput::ChangeMembers(token, changes) => self.begin_member_change(token, changes),
+            QueuedInput::Unreachable(peer) => {
+                self.log.transfers.on_unreachable(peer);
+                self.handle(Input::Unreachable(peer));
+            }
+            QueuedInput::Start => {
+                self.handle(Input::Start);
+                P::Event::on_started(&self.stepper.effects.events, &mut self.checkpoints);
+            }
         }
-    }
-
-    /// Returns the length of the message's header, unless the message is dropped.
-    #[cold]
-    fn admit(&mut self, from: NodeId, message: &Bytes, has_new_peer: &mut bool) -> Option<usize> {
-        let metadata = &mut self.journal.metadata;
-        let check_result = self.peers.check_header(from, message, &self.protocol, metadata);
-        let (header_len, claim) =
-            check_result.map_err(|reason| self.peers.count_drop(from, reason)).ok()?;
-        if claim.standing == Standing::Initial && metadata.bootstrap_disk(from).is_none() {
-            metadata.bootstrap_disks.push((from, claim.disk));
-            *has_new_peer = true;
-        }
-        Some(header_len)
-    }
-
-    #[cold]
-    fn receive_snapshot(&mut self, from: NodeId, body: Bytes) -> Result<(), DecodeError> {
-        let (mut input, error_context) = (Decoder::new(body), "message");
-        let kind = input.byte(error_context)?;
-        if kind != KIND_SNAPSHOT || P::CONTRACT != Contract::ReplicatedLog {
-            return Err(DecodeError::UnknownKind { kind, what: error_context });
-        }
-        let (manifest, state): (Box<Manifest>, Bytes) = Field::take(&mut input)?;
-        input.finish(error_context)?;
-        // A node's snapshot IDs end in the index, so a newer snapshot never has the current ID.
-        if manifest.id.0 as u64 != manifest.index.0 {
-            return Err(DecodeError::OutOfRange { what: "snapshot ID" });
-        }
-        self.offer_snapshot(manifest.id, state, Request::SnapshotReceived { from, manifest });
         Ok(())
     }
 
-    /// Reports a snapshot to the protocol, and stores it if the protocol adopts it. The protocol
-    /// may assume that it is already durable, because it shares a block with the protocol's record.
-    #[cold]
-    fn offer_snapshot(&mut self, id: SnapshotId, state: Bytes, snapshot_report: Request) {
-        let Some(request) = P::Event::log_request(snapshot_report) else {
-            return;
-        };
-        let previous_snapshot_id = self.protocol.snapshot();
-        self.handle(Input::Request(request));
-        if self.protocol.snapshot() != previous_snapshot_id {
-            self.journal.push_snapshot(id, &state);
-            self.log.add_snapshot(id, state);
-            self.reclaim_target = self.journal.begin_compaction();
+    #[inline]
+    fn handle_message(&mut self, from: NodeId, mut message: Bytes) -> Result<(), NodeError> {
+        // An earlier input of this batch may have replaced the sender's disk.
+        self.peers.sync_with_rosters(&self.protocol, &self.journal.metadata);
+        let mut header_len = self.peers.known_header_len(from, &message);
+        if header_len.is_none() {
+            header_len = self.admit(from, &message)?;
         }
+        let Some(header_len) = header_len else {
+            return Ok(());
+        };
+        let result = match message.get(header_len).copied() {
+            Some(KIND_PROTOCOL) => {
+                message.advance(header_len + 1);
+                Wire::decode(message).map(|message| self.handle(Input::Receive { from, message }))
+            }
+            Some(_) if Self::IS_LOG => self.on_transfer_message(from, message.slice(header_len..)),
+            Some(kind) => Err(DecodeError::UnknownKind { kind, what: "message" }),
+            None => Err(DecodeError::Truncated { what: "message", missing: 1 }),
+        };
+        if let Err(error) = result {
+            self.peers.count_drop(from, error.into());
+        }
+        Ok(())
     }
 
+    /// Returns the length of the message's header, unless the message is dropped or deferred.
     #[cold]
-    fn send_snapshots(&mut self, send: &mut impl FnMut(NodeId, &[u8])) {
-        // The manifest is the protocol's, which has filled in the committed membership.
-        for (peer, manifest) in mem::take(&mut self.log.snapshots_to_send) {
-            if !self.log.begin_transfer(peer, &manifest, self.now) {
-                continue;
-            }
-            let id = manifest.id;
-            let Some(state) = self.log.snapshot(id) else {
-                // The protocol then asks to send its newest snapshot instead.
-                let failure_request = P::Event::log_request(Request::SnapshotFailed { peer, id });
-                self.queued_inputs.extend(failure_request.map(QueuedInput::Request));
-                continue;
+    fn admit(&mut self, from: NodeId, message: &Bytes) -> Result<Option<usize>, NodeError> {
+        let metadata = &mut self.journal.metadata;
+        let (header_len, claim) =
+            match self.peers.check_header(from, message, &self.protocol, metadata) {
+                Ok(accepted) => accepted,
+                Err(reason) => {
+                    self.peers.count_drop(from, reason);
+                    return Ok(None);
+                }
             };
-            let buffer = self.peers.begin_message(peer, KIND_SNAPSHOT);
-            (manifest, state).put(buffer);
-            send(peer, buffer);
-            self.peers.shrink_buffer();
+        if claim.standing == Standing::Initial && metadata.bootstrap_disk(from).is_none() {
+            metadata.bootstrap_disks.push((from, claim.disk));
+            self.journal.write_metadata()?;
+            self.peers.set_bootstrap_block(from, self.journal.written.block);
         }
-        self.log.drop_old_snapshots();
+        // Remember the peer's disk before any output, even an early one, relies on its vote.
+        let durable_block = self.journal.durable.block;
+        if !self.peers.accept_header(from, &message[..header_len], durable_block) {
+            self.deferred_messages.push(QueuedInput::Message(from, message.clone()));
+            self.deferred_at_block = durable_block;
+            return Ok(None);
+        }
+        Ok(Some(header_len))
     }
 
     #[cold]
@@ -238,17 +270,22 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         let Some(before_lsn) = target.or_else(|| self.journal.begin_compaction()) else {
             return;
         };
+        // The store is not short of space, so the protocol's `keep_bytes` decides what to retain.
+        let before_lsn = before_lsn.min(self.protocol.reclaim_limit().unwrap_or(before_lsn));
         self.handle(Input::Reclaim(before_lsn));
         // A replicated log releases in one call. Other protocols rewrite a few records per call.
-        if P::CONTRACT != Contract::ReplicatedLog && self.stepper.effects.release_before.is_none() {
+        if !Self::IS_LOG && self.stepper.effects.release_before.is_none() {
             self.reclaim_target = Some(before_lsn);
         }
     }
 
-    /// Ends the batch, and writes until no output waits for the store.
+    /// Ends the batch, and writes until the store has every record that some output waits for.
     #[inline]
-    fn finish_batch(&mut self, send: &mut impl FnMut(NodeId, &[u8])) -> Result<(), NodeError> {
-        let (mut durable_lsn, mut release_before) = (None, None);
+    fn finish_batch(
+        &mut self,
+        mut release_before: Option<Lsn>,
+        send: &mut impl FnMut(NodeId, &[u8]),
+    ) -> Result<(), NodeError> {
         loop {
             let mut outlet = NodeOutlet::<P, _> {
                 peers: &mut self.peers,
@@ -256,28 +293,31 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
                 events: &mut self.events,
                 release_before: &mut release_before,
                 send,
+                held_since: None,
             };
-            let durable_input = durable_lsn.into_iter().map(Input::Durable);
-            self.stepper.step(&mut self.protocol, self.now, durable_input, &mut outlet);
-            let effects = &self.stepper.effects;
-            if effects.last_lsn == effects.durable_lsn {
+            self.stepper.step(&mut self.protocol, self.now, None, &mut outlet);
+            let written_lsn = self.journal.written.lsn;
+            if self.stepper.effects.last_lsn > written_lsn {
+                self.buffer_records();
+                let is_forced = self.stepper.effects.forced_lsn > written_lsn;
+                if !is_forced
+                    && self.now < *self.write_deadline.get_or_insert(self.now + LAZY_WRITE_DELAY)
+                {
+                    break;
+                }
+                self.journal.write_block()?;
+            }
+            self.write_deadline = None;
+            if !self.has_unreported_sync() {
                 break;
             }
-            let is_forced = effects.forced_lsn > effects.durable_lsn;
-            self.buffer_records();
-            if !is_forced
-                && self.now < *self.write_deadline.get_or_insert(self.now + LAZY_WRITE_DELAY)
-            {
-                break;
-            }
-            self.journal.write_block()?;
-            (durable_lsn, self.write_deadline) = (Some(self.journal.last_lsn()), None);
+            self.report_sync(&mut release_before, send);
         }
         release_before.map_or(Ok(()), |before_lsn| self.journal.release(before_lsn))
     }
 
     #[inline]
-    fn buffer_records(&mut self) {
+    pub(super) fn buffer_records(&mut self) {
         hot_vec::drain_each(&mut self.stepper.effects.records, |record| {
             self.journal.push_record(&record)
         });

@@ -8,6 +8,16 @@ use core::sync::atomic::{AtomicUsize, Ordering};
 /// Any error of a [`Store`].
 pub type StoreError = Box<dyn core::error::Error + Send + Sync>;
 
+/// The result of [`Store::start_append`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum WriteStatus {
+    /// The block and all earlier blocks would survive a power loss.
+    Durable,
+    /// [`Store::poll_durable`] will report the block.
+    Pending,
+}
+
 /// All durable state of one [`Node`](super::Node): a numbered sequence of opaque blocks.
 ///
 /// A table from integers to byte strings is enough. Only one node may use it at a time. Test an
@@ -20,7 +30,8 @@ pub trait Store {
     /// Returns the blocks with their numbers, in ascending order. Released blocks may be among them.
     ///
     /// # Errors
-    /// If a block is unreadable or corrupt. Never omit a block whose `append` has succeeded.
+    /// If a block is unreadable. Never omit a durable block: the node detects altered blocks and
+    /// gaps, but not the loss of the newest blocks.
     fn load(&mut self) -> Result<Vec<(u64, Bytes)>, StoreError>;
 
     /// Adds a block, and returns once **it and all earlier blocks would survive a power loss**.
@@ -30,8 +41,31 @@ pub trait Store {
     /// The node stops. After an error or a crash, the block must be either complete or absent.
     fn append(&mut self, block_number: u64, block: &[u8]) -> Result<(), StoreError>;
 
-    /// Deletes the blocks whose numbers are below `before_block`, which never includes the newest. This
-    /// need be neither atomic nor durable.
+    /// Adds a block like [`append`](Self::append), but may return before it is durable. The default
+    /// calls `append`. A step writes only through this method, and holds back the messages and
+    /// events that depend on a pending block. Many nodes can thus share one sync.
+    ///
+    /// A crash may lose pending blocks, but then `load` must omit all later blocks too. A pending
+    /// block that `load` has omitted must never appear afterwards.
+    ///
+    /// # Errors
+    /// As `append`.
+    #[inline]
+    fn start_append(&mut self, block_number: u64, block: &[u8]) -> Result<WriteStatus, StoreError> {
+        self.append(block_number, block).map(|()| WriteStatus::Durable)
+    }
+
+    /// The number up to which **all blocks would survive a power loss**, or a lower one. Does not
+    /// wait. Each step calls this while a block is pending, so step the node when a sync finishes.
+    ///
+    /// # Errors
+    /// If a pending write has failed. The node stops.
+    fn poll_durable(&mut self) -> Result<u64, StoreError> {
+        Err("a store whose `start_append` returns `Pending` must implement `poll_durable`".into())
+    }
+
+    /// Deletes the blocks whose numbers are below `before_block`, which never includes the newest
+    /// durable one. This need be neither atomic nor durable.
     ///
     /// # Errors
     /// The node stops.
