@@ -2,20 +2,17 @@
 //! Both are blocked until it restarts.
 
 use std::{collections::BTreeMap, time::Duration};
-use twophase::{
-    Event, Kept, MemoryStore, Node, NodeError, NodeId, Options, Request, Token, Transaction, Vote,
-};
+use twophase::{Event, Kept, MemoryStore, Node, NodeError, NodeId, Options, Request, Token, Vote};
 
-/// The committed amounts of one account. Keyed by transaction, because a commit may be repeated.
-type Ledger = BTreeMap<Transaction, i8>;
-type Cluster = BTreeMap<NodeId, (Node<MemoryStore>, Ledger)>;
+/// The running nodes, each with the balance of its account.
+type Cluster = BTreeMap<NodeId, (Node<MemoryStore>, i8)>;
 
 fn main() -> Result<(), NodeError> {
     let members = [1, 2, 3].map(NodeId);
     let (mut cluster, mut now) = (Cluster::new(), Duration::ZERO);
     for id in members {
         let node = Node::create(id, &members, MemoryStore::new(), Options::default())?;
-        cluster.insert(id, (node, Ledger::new()));
+        cluster.insert(id, (node, 0));
     }
     let work_for = |node, amount: i8| (NodeId(node), vec![amount as u8].into());
     let (token, work) = (Token(1), vec![work_for(2, -10), work_for(3, 10)]);
@@ -32,16 +29,22 @@ fn main() -> Result<(), NodeError> {
     check("blocked without the coordinator", &cluster, [0, 0], 1);
 
     let restarted_node = Node::open(NodeId(1), crashed_node.into_store(), Options::default())?;
-    cluster.insert(NodeId(1), (restarted_node, Ledger::new()));
+    cluster.insert(NodeId(1), (restarted_node, 0));
     run(&mut cluster, &mut now)?;
     check("after its restart", &cluster, [-10, 10], 0);
+
+    let (participant, _) = cluster.remove(&NodeId(3)).expect("it is running");
+    let participant = Node::open(NodeId(3), participant.into_store(), Options::default())?;
+    cluster.insert(NodeId(3), (participant, 0));
+    run(&mut cluster, &mut now)?;
+    check("after node 3 restored its checkpoint", &cluster, [-10, 10], 0);
     Ok(())
 }
 
 fn check(stage: &str, cluster: &Cluster, expected_balances: [i8; 2], in_doubt_count: usize) {
-    for (id, balance) in [2, 3].map(NodeId).into_iter().zip(expected_balances) {
-        let (node, ledger) = &cluster[&id];
-        assert_eq!(ledger.values().sum::<i8>(), balance);
+    for (id, expected_balance) in [2, 3].map(NodeId).into_iter().zip(expected_balances) {
+        let (node, balance) = &cluster[&id];
+        assert_eq!(*balance, expected_balance);
         assert_eq!(node.status().in_doubt.len(), in_doubt_count);
         println!("{stage}: node {id} has {balance}, with {in_doubt_count} in doubt");
     }
@@ -55,10 +58,10 @@ fn run(cluster: &mut Cluster, now: &mut Duration) -> Result<(), NodeError> {
 fn tick(cluster: &mut Cluster, now: &mut Duration) -> Result<(), NodeError> {
     *now += Duration::from_millis(10);
     let mut network = Vec::new();
-    for (id, (node, ledger)) in cluster.iter_mut() {
+    for (id, (node, balance)) in cluster.iter_mut() {
         node.step(*now, |to, bytes| network.push((*id, to, bytes.to_vec())))?;
         while let Some(event) = node.next_event() {
-            // The ledger is only in memory, so the node replays the commits after a restart.
+            // The balance is only in memory, so the node rebuilds it after a restart.
             let kept = Kept::Log;
             match event {
                 Event::Prepare { transaction, work } => {
@@ -66,10 +69,13 @@ fn tick(cluster: &mut Cluster, now: &mut Duration) -> Result<(), NodeError> {
                     node.request(Request::Vote { transaction, vote });
                 }
                 Event::Commit { transaction, redo } => {
-                    ledger.insert(transaction, redo[0] as i8);
+                    *balance += redo[0] as i8;
+                    // Lets the log shrink. A larger state would be saved less often.
+                    node.checkpoint_at(transaction, vec![*balance as u8]);
                     node.request(Request::Done { transaction, kept });
                 }
                 Event::Abort { transaction } => node.request(Request::Done { transaction, kept }),
+                Event::Restore { state } => *balance = state[0] as i8,
                 _ => {}
             }
         }
