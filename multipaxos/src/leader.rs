@@ -244,7 +244,9 @@ impl MultiPaxos {
             return reject(token, Reason::NotLeader { hint: leader_hint }, effects);
         };
         let payload_bytes = commands.payload_bytes();
-        if leader.unchosen_bytes > 0 && leader.unchosen_bytes + payload_bytes > unchosen_bytes_max {
+        let is_full =
+            leader.unchosen_bytes > 0 && leader.unchosen_bytes + payload_bytes > unchosen_bytes_max;
+        if is_full || leader.transfer.as_ref().is_some_and(LeadershipTransfer::rejects_proposals) {
             return reject(token, Reason::Busy, effects);
         }
         if commands.is_empty() {
@@ -298,6 +300,7 @@ impl MultiPaxos {
         }
         self.start_confirm_round(now, effects);
         self.replicate(effects);
+        self.drive_transfer(effects);
         if !self.is_voter() {
             self.step_down_as_non_voter(effects);
         }

@@ -1,5 +1,6 @@
-//! Leadership transfer: the target campaigns and preempts the leader with a higher ballot. A node
-//! that is asked to transfer leadership to itself campaigns immediately.
+//! Leadership transfer: the leader finishes its proposals, and the target then preempts it with a
+//! higher ballot. A node that is asked to transfer leadership to itself campaigns immediately,
+//! which deposes the leader as any election does.
 
 use crate::{
     config::Options,
@@ -22,10 +23,25 @@ pub(crate) struct LeadershipTransfer {
     /// `None` once the application has cancelled the request.
     pub(crate) token: Option<Token>,
     to: NodeId,
-    /// The target has been asked to campaign.
-    is_target_notified: bool,
+    stage: Stage,
     /// Heartbeat rounds that are left.
     remaining_rounds: u8,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+enum Stage {
+    /// The target lags, and the leader keeps serving.
+    CatchingUp,
+    /// The leader waits until its proposals are chosen, so that their clients get a result.
+    Draining,
+    /// The target has been asked to campaign.
+    Campaigning,
+}
+
+impl LeadershipTransfer {
+    pub(crate) fn rejects_proposals(&self) -> bool {
+        self.stage != Stage::CatchingUp
+    }
 }
 
 /// The reachable voter with the highest chosen index. Accepted slots only break ties, because they
@@ -83,32 +99,44 @@ impl MultiPaxos {
         leader.transfer = Some(LeadershipTransfer {
             token: Some(token),
             to: target,
-            is_target_notified: false,
+            stage: Stage::CatchingUp,
             remaining_rounds: TRANSFER_TIMEOUT_ROUNDS,
         });
         // Wait for a lagging target: while it caught up as a candidate, no command would be served.
         if to.is_none() || self.is_up_to_date(target) {
-            self.ask_target_to_campaign(effects);
+            self.start_draining();
         }
     }
 
-    /// Asks the target to campaign. It may be elected at any moment from now on, so the lease is
-    /// given up.
-    fn ask_target_to_campaign(&mut self, effects: &mut Effects<Self>) {
-        let (ballot, promise_lsn) = (self.promised, self.promise_record.lsn());
+    fn start_draining(&mut self) {
         if let Role::Leader(leader) = &mut self.role
             && let Some(transfer) = &mut leader.transfer
         {
-            (transfer.is_target_notified, transfer.remaining_rounds) =
-                (true, TRANSFER_TIMEOUT_ROUNDS);
+            transfer.stage = Stage::Draining;
+        }
+    }
+
+    /// Asks the target to campaign once all proposals are chosen. It may be elected at any moment
+    /// from then on, so the lease is given up.
+    #[inline]
+    pub(crate) fn drive_transfer(&mut self, effects: &mut Effects<Self>) {
+        if let Role::Leader(leader) = &mut self.role
+            && let Some(transfer) = &mut leader.transfer
+            && transfer.stage == Stage::Draining
+            && leader.pending_proposals.is_empty()
+            && leader.last_proposed <= self.chosen_index
+        {
+            transfer.stage = Stage::Campaigning;
+            transfer.remaining_rounds = TRANSFER_TIMEOUT_ROUNDS;
             leader.lease.give_up();
-            let message = Message::Succeed { ballot };
-            effects.send_early(transfer.to, message, Early::Authority(promise_lsn));
+            let message = Message::Succeed { ballot: self.promised };
+            effects.send_early(transfer.to, message, Early::Authority(self.promise_record.lsn()));
         }
     }
 
     /// Fails the transfer if, after [`TRANSFER_TIMEOUT_ROUNDS`] rounds, the target has not caught up or this node
-    /// still leads. The leader keeps serving during a transfer.
+    /// still leads. Draining has no time limit, because it depends on the speed of the links, and a
+    /// leader without a quorum steps down anyway.
     pub(crate) fn tick_leadership_transfer(&mut self, effects: &mut Effects<Self>) {
         let Role::Leader(leader) = &mut self.role else {
             return;
@@ -116,11 +144,14 @@ impl MultiPaxos {
         let Some(transfer) = &mut leader.transfer else {
             return;
         };
+        if transfer.stage == Stage::Draining {
+            return;
+        }
         transfer.remaining_rounds -= 1;
         if transfer.remaining_rounds > 0 {
-            let (target, is_target_notified) = (transfer.to, transfer.is_target_notified);
-            if !is_target_notified && self.is_up_to_date(target) {
-                self.ask_target_to_campaign(effects);
+            let target = transfer.to;
+            if transfer.stage == Stage::CatchingUp && self.is_up_to_date(target) {
+                self.start_draining();
             }
             return;
         }

@@ -74,8 +74,9 @@ impl Raft {
         }
     }
 
-    /// Asks the target to campaign once it has the whole log. It may be elected at any moment from
-    /// then on, so leases are void for the rest of this term.
+    /// Asks the target to campaign once it has the whole log, and that log is committed: the
+    /// outcome of a proposal that is still open would be unknown to its client. The target may be
+    /// elected at any moment from then on, so leases are void for the rest of this term.
     pub(crate) fn drive_transfer(&mut self, effects: &mut Effects<Self>) {
         let (term, last_index) = (self.term, self.log.last());
         let early_send_reason = Early::Authority(self.term_record_lsn());
@@ -87,7 +88,7 @@ impl Raft {
         };
         let is_caught_up =
             leader.progress.iter().any(|p| p.peer == transfer.target && p.matched == last_index);
-        if is_caught_up && !transfer.is_target_notified {
+        if is_caught_up && self.commit == last_index && !transfer.is_target_notified {
             transfer.is_target_notified = true;
             leader.reads.revoke_lease();
             effects.send_early(

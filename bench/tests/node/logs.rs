@@ -104,7 +104,7 @@ fn a_wiped_node_completes_no_quorum<P: Log>() {
 
 fn a_deposed_leader_resolves_its_proposals<P: Log>() {
     // With the small limit, the others compact the entries that replace the proposals.
-    for (compact_bytes, expected_unknown_outcomes) in [(u64::MAX, 0), (200, 2)] {
+    for compact_bytes in [u64::MAX, 200] {
         let options =
             if compact_bytes == 200 { P::without_retention() } else { P::Options::default() };
         let (mut cluster, ..) = start_cluster::<P>(options, 2);
@@ -116,12 +116,12 @@ fn a_deposed_leader_resolves_its_proposals<P: Log>() {
         cluster.isolated_node = Some(leader);
         cluster.submit();
         cluster.run_ticks(200);
-        assert_eq!(cluster.running_nodes[&leader].1.proposals.len(), 2);
+        assert_eq!(cluster.history.unknown_outcome_count, 2, "while it is still isolated");
         cluster.complete_operations(100);
         cluster.isolated_node = None;
         cluster.converge();
         assert!(cluster.running_nodes[&leader].1.proposals.is_empty());
-        assert_eq!(cluster.history.unknown_outcome_count, expected_unknown_outcomes);
+        assert_eq!(cluster.history.unknown_outcome_count, 2);
         assert!(cluster.history.read_count > 0);
     }
 }

@@ -11,6 +11,7 @@
 mod acceptors;
 pub mod atomic_commit;
 mod history;
+pub(crate) mod leadership;
 mod membership;
 mod read_only;
 pub mod register;

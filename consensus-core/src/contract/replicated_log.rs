@@ -47,7 +47,8 @@ pub enum Request {
         /// The changes, applied atomically.
         changes: Vec<MemberChange>,
     },
-    /// Transfer leadership. Completed by [`Event::LeaderChanged`] or [`Event::Rejected`].
+    /// Transfer leadership. Completed by [`Event::LeaderChanged`] or [`Event::Rejected`]. The leader
+    /// first commits the proposals that it has accepted, and rejects new ones as [`Reason::Busy`].
     TransferLeadership {
         /// Identifies the request in its response.
         token: Token,

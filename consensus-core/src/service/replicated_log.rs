@@ -11,7 +11,6 @@ mod machine_queries;
 mod results;
 mod saving;
 pub mod session;
-mod stalled;
 mod stored;
 
 pub use limits::Limits;
@@ -39,7 +38,6 @@ use checkpoint::Checkpoints;
 use in_flight::InFlightCalls;
 use results::ResultBuffer;
 use session::Sessions;
-use stalled::StallCheck;
 use stored::StoredState;
 
 /// Splits a command in the log into its client, sequence number and body. Returns `None` if the
@@ -58,9 +56,8 @@ pub fn asked(command: &[u8]) -> Option<(ClientId, Sequence, &[u8])> {
 ///
 /// The response to a call is [`Answer::Done`] once its command has been applied,
 /// [`Answer::Refused`] if it definitely will not be (it was never appended, or an entry of another
-/// epoch was committed at its index), and [`Answer::Unknown`] if this node cannot tell. A wrapper
-/// must forward [`next_wake`](Service::next_wake) and [`wake`](Service::wake), which end the calls
-/// of a deposed leader in an idle group.
+/// epoch was committed at its index), and [`Answer::Unknown`] if this node cannot tell. A node that
+/// stops leading cannot tell, so it ends its open calls at once.
 #[derive(Debug)]
 pub struct LogService<S> {
     node: NodeId,
@@ -109,8 +106,6 @@ pub struct LogService<S> {
     /// Proposals with a known index, in log order.
     appended_proposals: VecDeque<AppendedProposal>,
     in_flight_calls: InFlightCalls,
-    /// Set while calls from before the last change of leader may still be waiting.
-    stall_check: Option<StallCheck>,
     /// Reads whose read index is not yet known.
     unconfirmed_reads: BTreeMap<Token, Vec<(CallId, Bytes)>>,
     /// Reads that are waiting for their read index to be applied.
@@ -162,7 +157,6 @@ impl<S: StateMachine + 'static> LogService<S> {
             last_proposal_size: (1, 0),
             appended_proposals: VecDeque::new(),
             in_flight_calls: InFlightCalls::default(),
-            stall_check: None,
             unconfirmed_reads: BTreeMap::new(),
             confirmed_reads: BTreeMap::new(),
             pending_call_count: 0,
@@ -275,8 +269,7 @@ where
             return out.answer(call.id, Answer::Refused(Refusal::NotLeader(Some(leader))));
         }
         if self.pending_call_count >= self.limits.calls_max {
-            // A deposed leader in a partition holds its calls until it hears from the other nodes.
-            // Meanwhile, send new clients to look for the new leader.
+            // Without a leader, a retry at this node is unlikely to help.
             let refusal = self.leader.map_or(Refusal::NotLeader(None), |_| Refusal::Busy);
             return out.answer(call.id, Answer::Refused(refusal));
         }
@@ -314,10 +307,6 @@ where
             Event::Committed(entries) => self.apply(&entries, out),
             Event::Appended { token, first: first_index, epoch } => {
                 self.on_appended(token, first_index, epoch, out);
-                // News of another leader does not wait for the disk, and can overtake this event.
-                if epoch < self.newest_epoch {
-                    self.schedule_stall_check(now);
-                }
             }
             Event::ReadReady { token, index: read_index } => {
                 // A read index covers everything that was committed before this node started.
@@ -335,8 +324,7 @@ where
                     self.newest_epoch
                 );
                 (self.leader, self.newest_epoch) = (leader, epoch);
-                self.in_flight_calls.on_leader_change();
-                self.schedule_stall_check(now);
+                self.end_calls_of_former_leader(out);
                 self.membership_manager.on_leader_change(
                     leader,
                     (self.node, self.applied_index),
@@ -389,14 +377,6 @@ where
         }
         let token = self.new_token();
         self.membership_manager.submit(id, token, request, out);
-    }
-
-    fn next_wake(&self) -> Option<Time> {
-        self.stall_check.map(|check| check.due_at)
-    }
-
-    fn wake(&mut self, now: Time, out: &mut Outbox<P>) {
-        self.end_stalled_calls(now, out);
     }
 
     fn abandon(&mut self, _now: Time, id: CallId, _out: &mut Outbox<P>) {

@@ -15,8 +15,8 @@ use consensus_core::{
 use raft::Raft;
 
 mod checkpoints;
+mod deposed;
 mod repeats;
-mod stalled;
 mod ticks;
 
 const CLIENT: ClientId = ClientId(7);
@@ -216,8 +216,7 @@ fn a_command_appended_in_an_older_term_may_still_be_applied() {
     assert_eq!(node.outbox.answers, [(call, Answer::Unknown)]);
 }
 
-/// The calls that a deposed leader has accepted wait until it reaches its peers. New clients must
-/// not wait behind them.
+/// New clients must not wait behind calls that the protocol has yet to reject.
 #[test]
 fn a_deposed_leader_redirects_clients_even_when_it_accepts_no_more_calls() {
     let limits = Limits { calls_max: 1, ..Limits::default() };

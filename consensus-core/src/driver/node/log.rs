@@ -7,6 +7,7 @@ use super::{
 };
 use crate::{
     Algorithm, Epoch, Index, NodeId, Token,
+    contract::leadership::Leadership,
     contract::replicated_log::{
         Event, Manifest, Member, MemberChange, Membership, Reason, Request, SnapshotId,
     },
@@ -51,7 +52,8 @@ pub enum LogEvent {
         /// Whether and where to retry.
         reason: Reason,
     },
-    /// A snapshot has replaced the proposal's entry, and may or may not include its command.
+    /// This node stopped leading before it saw the proposal committed. If another leader commits
+    /// the command, it is reported without a token.
     OutcomeUnknown {
         /// The proposal or membership change.
         token: Token,
@@ -74,8 +76,8 @@ pub enum LogEvent {
     },
 }
 
-/// Raft and Multi-Paxos. Requests take effect in the next [`step`](Self::step). One that is cut off
-/// from the majority may get no event, so give each a timeout, after which its outcome is unknown.
+/// Raft and Multi-Paxos. Requests take effect in the next [`step`](Self::step). A leader that is
+/// deposed, removed or cut off from its quorum ends its open proposals and reads when it steps down.
 impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
     /// Creates a node that joins a running cluster with these `members`: a new node, or one that
     /// has lost its store and was removed. It waits until the leader adds its
@@ -188,7 +190,7 @@ pub struct LogState {
     proposals: VecDeque<Proposal>,
     /// Confirmed reads that wait for an index, sorted by it.
     pending_reads: VecDeque<(Index, Token)>,
-    leader: Option<NodeId>,
+    leadership: Leadership,
     pub(super) snapshots: Snapshots,
     pub(super) transfers: Transfers,
     pub(super) member_changes: MemberChanges,
@@ -206,15 +208,12 @@ impl LogState {
     pub(super) fn translate(&mut self, event: Event, events: &mut VecDeque<LogEvent>) {
         match event {
             Event::Committed(entries) => self.on_committed(entries, events),
+            Event::Appended { token, epoch, .. } if epoch < self.leadership.epoch => {
+                events.push_back(LogEvent::OutcomeUnknown { token });
+            }
             Event::Appended { token, first: index, epoch } => {
-                let proposal = Proposal { index, epoch, token };
-                if self.proposals.back().is_none_or(|last_proposal| last_proposal.index <= index) {
-                    self.proposals.push_back(proposal);
-                } else {
-                    // Proposals of an earlier leadership are still undecided.
-                    let position = self.proposals.partition_point(|other| other.index <= index);
-                    self.proposals.insert(position, proposal);
-                }
+                self.end_proposals(|proposal| proposal.epoch < epoch, events);
+                self.proposals.push_back(Proposal { index, epoch, token });
             }
             Event::ReadReady { token, index } => {
                 let position =
@@ -223,8 +222,8 @@ impl LogState {
                 self.release_reads(events);
             }
             Event::LeaderChanged { epoch, leader } => {
-                self.leader = leader;
                 events.push_back(LogEvent::LeaderChanged { epoch, leader });
+                self.on_leader_change(Leadership { epoch, leader }, events);
             }
             Event::MembersChanged { members, .. } => {
                 events.push_back(LogEvent::MembersChanged(members))
@@ -256,7 +255,7 @@ impl LogState {
         {
             // An index and an epoch identify an entry.
             if !has_commands || proposal.epoch != entries.epoch() {
-                let reason = Reason::NotLeader { hint: self.leader };
+                let reason = Reason::NotLeader { hint: self.leadership.leader };
                 events.push_back(LogEvent::Rejected { token: Some(proposal.token), reason });
                 continue;
             }
@@ -290,12 +289,30 @@ impl LogState {
         let state = self.snapshots.on_restore(manifest);
         self.last_delivered = index;
         events.push_back(LogEvent::Restore { index, state });
-        while let Some(Proposal { token, .. }) =
-            self.proposals.pop_front_if(|proposal| proposal.index <= index)
-        {
-            events.push_back(LogEvent::OutcomeUnknown { token });
-        }
+        self.end_proposals(|proposal| proposal.index <= index, events);
         self.release_reads(events);
+    }
+
+    #[cold]
+    fn on_leader_change(&mut self, leadership: Leadership, events: &mut VecDeque<LogEvent>) {
+        self.leadership = leadership;
+        self.end_proposals(|proposal| leadership.ends(proposal.epoch), events);
+        for (_, token) in self.pending_reads.drain(..) {
+            let reason = Reason::NotLeader { hint: leadership.leader };
+            events.push_back(LogEvent::Rejected { token: Some(token), reason });
+        }
+    }
+
+    /// Ends the oldest proposals as unknown, as long as `should_end` holds.
+    #[inline]
+    fn end_proposals(
+        &mut self,
+        should_end: impl Fn(&Proposal) -> bool,
+        events: &mut VecDeque<LogEvent>,
+    ) {
+        while let Some(proposal) = self.proposals.pop_front_if(|proposal| should_end(proposal)) {
+            events.push_back(LogEvent::OutcomeUnknown { token: proposal.token });
+        }
     }
 
     #[inline]

@@ -4,7 +4,10 @@
 use super::{Answer, Call, CallId, LogService, Outbox, Refusal, apply::EntryOutcome, envelope};
 use crate::{
     Epoch, Index, Protocol, StateMachine, Token,
-    contract::replicated_log::{Reason, Request},
+    contract::{
+        leadership::Leadership,
+        replicated_log::{Reason, Request},
+    },
     log::Commands,
 };
 use alloc::{format, string::String, vec::Vec};
@@ -16,15 +19,8 @@ const RESERVED_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug)]
 pub(super) struct AppendedProposal {
     first_index: Index,
-    pub(super) epoch: Epoch,
+    epoch: Epoch,
     calls: Vec<CallId>,
-}
-
-impl AppendedProposal {
-    /// Whether a call still waits when the entries up to `applied_index` are applied.
-    pub(super) const fn is_waiting(&self, applied_index: Index) -> bool {
-        self.first_index.0 + self.calls.len() as u64 > applied_index.0 + 1
-    }
 }
 
 impl<S: StateMachine + 'static> LogService<S> {
@@ -113,7 +109,7 @@ impl<S: StateMachine + 'static> LogService<S> {
         self.respond(id, response, out);
     }
 
-    /// Responds to the calls of a proposal that has no result, and to their retries.
+    /// Responds to the calls of the newest proposal, which has no result, and to their retries.
     fn fail_proposal<P: Protocol>(
         &mut self,
         calls: Vec<CallId>,
@@ -181,8 +177,7 @@ impl<S: StateMachine + 'static> LogService<S> {
         }
     }
 
-    /// Records the index of a proposal. It supersedes older proposals at or after that index, which
-    /// exist if this node was leader, had its entries truncated, and became leader again.
+    /// Records the index of a proposal.
     pub(super) fn on_appended<P: Protocol>(
         &mut self,
         token: Token,
@@ -193,20 +188,21 @@ impl<S: StateMachine + 'static> LogService<S> {
         let Some(calls) = self.pending_proposals.remove(&token) else {
             return;
         };
-        while let Some(last_proposal) = self.appended_proposals.back_mut()
-            && last_proposal.first_index.0 + last_proposal.calls.len() as u64 > first_index.0
-        {
-            let kept_count = first_index.0.saturating_sub(last_proposal.first_index.0) as usize;
-            let superseded_calls =
-                last_proposal.calls.split_off(kept_count.min(last_proposal.calls.len()));
-            if kept_count == 0 {
-                self.appended_proposals.pop_back();
-            }
-            // The outcome is unknown: another node may still have these entries and be elected
-            // before anything else is committed at their indexes.
-            self.fail_proposal(superseded_calls, &Answer::Unknown, out);
+        if epoch < self.newest_epoch {
+            return self.fail_proposal(calls, &Answer::Unknown, out);
         }
+        self.fail_oldest_proposals(|proposal| proposal.epoch < epoch, out);
         self.appended_proposals.push_back(AppendedProposal { first_index, epoch, calls });
+    }
+
+    /// Applies the [rule for open requests](crate::contract::leadership) after a change of leader.
+    #[cold]
+    pub(super) fn end_calls_of_former_leader<P: Protocol>(&mut self, out: &mut Outbox<P>) {
+        let leadership = Leadership { epoch: self.newest_epoch, leader: self.leader };
+        self.fail_oldest_proposals(|proposal| leadership.ends(proposal.epoch), out);
+        let reads = core::mem::take(&mut self.confirmed_reads).into_values().flatten();
+        let rejection = Answer::Refused(Refusal::NotLeader(self.leader));
+        self.respond_to_all(reads.map(|(id, _)| id), &rejection, out);
     }
 
     /// Responds to the calls whose index a restored snapshot covers. Their outcome is unknown: the
@@ -221,20 +217,21 @@ impl<S: StateMachine + 'static> LogService<S> {
     }
 
     /// Ends the waiting calls of the oldest proposals as unknown, as long as `should_fail` holds.
-    pub(super) fn fail_oldest_proposals<P: Protocol>(
+    fn fail_oldest_proposals<P: Protocol>(
         &mut self,
         should_fail: impl Fn(&AppendedProposal) -> bool,
         out: &mut Outbox<P>,
     ) {
-        while let Some(mut oldest_proposal) =
+        while let Some(oldest_proposal) =
             self.appended_proposals.pop_front_if(|proposal| should_fail(proposal))
         {
             // A proposal keeps the calls whose entries are applied, which already have a response.
             let applied_count =
                 self.applied_index.next().0.saturating_sub(oldest_proposal.first_index.0) as usize;
-            let unanswered_calls =
-                oldest_proposal.calls.split_off(applied_count.min(oldest_proposal.calls.len()));
-            self.fail_proposal(unanswered_calls, &Answer::Unknown, out);
+            for id in oldest_proposal.calls.into_iter().skip(applied_count) {
+                let retried_calls = self.in_flight_calls.remove(id);
+                self.respond_to_all(retried_calls.into_iter().chain([id]), &Answer::Unknown, out);
+            }
         }
     }
 }

@@ -68,12 +68,4 @@ impl InFlightCalls {
         }
         Vec::new()
     }
-
-    /// Stops attaching calls to the current proposals, which a new leader may have discarded.
-    pub(super) fn on_leader_change(&mut self) {
-        self.overdue_commands.clear();
-        for (id, command_id, _) in self.recent_calls.drain(..) {
-            self.attached_retries.insert(id, (command_id, Vec::new()));
-        }
-    }
 }
