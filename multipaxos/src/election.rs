@@ -4,6 +4,7 @@
 
 use crate::{
     acceptor::send_response,
+    candidate_watch::PrepareResponse,
     deferred::Deferred,
     group::Configuration,
     leader::Leader,
@@ -69,13 +70,19 @@ impl MultiPaxos {
         self.send_prepares(effects);
     }
 
+    /// The promises so far, if this node needs more.
+    fn open_promises(&self) -> Option<&Promises> {
+        match &self.role {
+            Role::Follower => None,
+            Role::Candidate(promises) => Some(promises),
+            Role::Leader(leader) => (!leader.has_promise_quorum).then_some(&*leader.promises),
+        }
+    }
+
     /// Sends a prepare to each voter whose promise is still incomplete.
     pub(crate) fn send_prepares(&self, effects: &mut Effects<Self>) {
-        let promises = match &self.role {
-            Role::Follower => return,
-            Role::Candidate(promises) => promises,
-            Role::Leader(leader) if leader.has_promise_quorum => return,
-            Role::Leader(leader) => &leader.promises,
+        let Some(promises) = self.open_promises() else {
+            return;
         };
         for (peer, reported_through) in promises.incomplete_acceptors() {
             if self.memberships.active().iter().any(|c| c.contains(peer)) {
@@ -85,6 +92,36 @@ impl MultiPaxos {
                     promises.released_ballot,
                     effects,
                 );
+            }
+        }
+    }
+
+    /// Whether this node is a candidate that will be elected once its pages arrive, because the
+    /// heartbeats of a quorum show that they have promised.
+    pub(crate) fn awaits_only_pages(&self) -> bool {
+        let Role::Candidate(promises) = &self.role else {
+            return false;
+        };
+        let will_report = |voter| {
+            voter == self.config.node
+                || self.heartbeats.holds_promise(voter, self.promised)
+                    && !promises.needs_snapshot_of(voter, self.chosen_index)
+        };
+        !promises.has_all_quorums(&self.memberships, Some(self.config.node))
+            && self
+                .memberships
+                .active()
+                .iter()
+                .all(|c| c.has_enough(c.quorums.phase1_size(), will_report))
+    }
+
+    /// Repeats the prepare to the acceptors that have finished, while the pages of slower ones are
+    /// on their way. They would otherwise campaign, and start those transfers again.
+    pub(crate) fn hold_off_campaigns(&self, effects: &mut Effects<Self>) {
+        if let Some(promises) = self.open_promises().filter(|_| self.awaits_only_pages()) {
+            for (peer, reported_through) in promises.complete_acceptors() {
+                let after = reported_through.max(self.chosen_index);
+                self.send_prepare(peer, after, Ballot::ZERO, effects);
             }
         }
     }
@@ -127,18 +164,26 @@ impl MultiPaxos {
         if ballot > self.promised {
             self.promise(ballot, effects);
         }
-        let is_new_prepare = self.heartbeats.record_prepare(ballot, after);
+        let can_report = after >= self.slots.base() && self.is_responsive(from);
+        self.heartbeats.candidate.record_prepare(ballot, after, can_report);
         let after = if planted!(self.config.options, TrimmedSaysNothing) {
             after.max(self.slots.base())
         } else {
             after
         };
-        let has_entries = (self.slots.base()..self.slots.last()).contains(&after);
-        if has_entries && !is_new_prepare && !self.heartbeats.should_resend() {
-            // The candidate retries every round, and the previous response may still be in flight.
-            return;
+        if after < self.slots.base() {
+            return self.send_promise(ballot, after, effects);
         }
-        self.send_promise(ballot, after, effects);
+        match self.heartbeats.candidate.respond_to_prepare(after) {
+            PrepareResponse::Page => self.send_promise(ballot, after, effects),
+            PrepareResponse::Probe { after } => {
+                let chosen = self.chosen_index;
+                let page =
+                    Page { after, through: after, last: false, chosen, accepted: Vec::new() };
+                effects.send(from, Message::Promise { ballot, page: Box::new(page) });
+            }
+            PrepareResponse::Nothing => {}
+        }
     }
 
     /// Sends the candidate of the promised `ballot` the entries accepted after `after`.
@@ -152,8 +197,9 @@ impl MultiPaxos {
         let skips_disk_wait = planted!(self.config.options, PromiseBeforeDisk);
         let message = match self.build_promise_page(after) {
             Ok(page) => {
-                let run_bytes = page.accepted.iter().map(|(_, run)| run.payload_bytes());
-                self.heartbeats.on_page_sent(run_bytes.sum());
+                if !page.accepted.is_empty() {
+                    self.heartbeats.candidate.on_page_sent(page.through);
+                }
                 Message::Promise { ballot, page: Box::new(page) }
             }
             Err(Unavailable::Evicted) => {
@@ -250,7 +296,7 @@ impl MultiPaxos {
             }
         };
         match page_result {
-            None => return,
+            None => return self.fetch_lost_page(from, &page, effects),
             Some(PageOutcome::AskAfter(reported_through)) => {
                 // The acceptor has already promised, so no lease needs to be released.
                 self.send_prepare(from, reported_through, Ballot::ZERO, effects);
@@ -268,6 +314,18 @@ impl MultiPaxos {
         }
         self.discard_stale_promises(Some(from));
         self.become_leader_if_elected(effects);
+    }
+
+    /// Asks for the slots before `page`, if it shows that an earlier page has not arrived.
+    fn fetch_lost_page(&self, from: NodeId, page: &Page, effects: &mut Effects<Self>) {
+        let mut acceptors =
+            self.open_promises().into_iter().flat_map(Promises::incomplete_acceptors);
+        if let Some((_, reported_through)) = acceptors.find(|(peer, _)| *peer == from) {
+            let after = reported_through.max(self.chosen_index);
+            if after < page.after {
+                effects.send(from, Message::Fetch { after, through: page.after });
+            }
+        }
     }
 
     /// After learning of a membership change, a candidate discards all promises except the one from
@@ -298,6 +356,9 @@ impl MultiPaxos {
                 return;
             }
             self.become_follower(effects);
+        }
+        if let Role::Candidate(promises) = &mut self.role {
+            promises.record_trimmed(from, trimmed_through);
         }
         self.note_peer_ahead(from, trimmed_through);
     }

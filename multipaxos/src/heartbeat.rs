@@ -16,6 +16,7 @@
 //! ```
 
 use crate::{
+    candidate_watch::CandidateWatch,
     group::MembershipHistory,
     message::Message,
     node::{MultiPaxos, Role, Timer},
@@ -23,17 +24,13 @@ use crate::{
 };
 use alloc::{collections::BTreeSet, vec::Vec};
 use consensus_core::{
-    Backoff, Ballot, Early, Effects, IgnoredInEq, Index, Lsn, NodeId, Since, Time,
+    Ballot, Early, Effects, IgnoredInEq, Index, Lsn, NodeId, Since, Time,
     contract::replicated_log::Event, rest,
 };
 
 /// Heartbeat rounds without a response after which a peer counts as unreachable. Two, so that a
 /// response may take a whole round to arrive.
-const UNREACHABLE_AFTER_ROUNDS: u64 = 2;
-/// Repeats of a prepare after which the entries sent in response are presumed lost.
-const PREPARE_RETRIES_BEFORE_RESEND: u8 = 2;
-/// The bytes of a promise that even a slow link carries in one heartbeat round.
-const PROMISE_BYTES_PER_ROUND: usize = 8 << 10;
+pub(crate) const UNREACHABLE_AFTER_ROUNDS: u64 = 2;
 
 /// Rounds without a report from the disk after which a large write counts as hung.
 const LARGE_WRITE_ROUNDS: u8 = 6;
@@ -101,14 +98,9 @@ pub(crate) struct HeartbeatState {
     pub(crate) quorum_connected: bool,
     /// A message from the leader itself arrived in this round.
     pub(crate) heard_from_leader: bool,
-    /// The ballot and position of the candidate's latest prepare. The next field says whether they
-    /// advanced in this round: this node does not campaign against a candidate that makes progress.
-    latest_prepare: (Ballot, Index),
-    candidate_advanced: bool,
-    /// Limits how often a promise page is resent to the candidate.
-    resend_backoff: Backoff,
-    /// Rounds for which the last promise page may still be on its way to the candidate.
-    page_transit_rounds: usize,
+    pub(crate) candidate: CandidateWatch,
+    /// Heartbeats from other voters since this node last accepted the leader's offer to quiesce.
+    pub(crate) heartbeats_while_quiesced: u64,
     /// The campaign timer is set.
     pub(crate) campaign_timer_set: bool,
     /// The chosen index at the end of each of the last rounds, newest first.
@@ -133,10 +125,8 @@ impl HeartbeatState {
             peers: Vec::new(),
             quorum_connected: false,
             heard_from_leader: false,
-            latest_prepare: (Ballot::ZERO, Index::ZERO),
-            candidate_advanced: false,
-            resend_backoff: Backoff::new(PREPARE_RETRIES_BEFORE_RESEND),
-            page_transit_rounds: 0,
+            candidate: CandidateWatch::default(),
+            heartbeats_while_quiesced: 0,
             campaign_timer_set: false,
             chosen_history: [Index::ZERO; 3],
             campaign_postponed: false,
@@ -194,6 +184,11 @@ impl HeartbeatState {
         statuses.any(|status| status.promised >= ballot && status.chosen_index >= index)
     }
 
+    /// Whether `peer` has responded recently, and its promise is exactly `ballot`.
+    pub(crate) fn holds_promise(&self, peer: NodeId, ballot: Ballot) -> bool {
+        self.responsive_peers().any(|status| status.peer == peer && status.promised == ballot)
+    }
+
     /// The recipients of heartbeats.
     pub(crate) fn peers(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.peers.iter().map(|status| status.peer)
@@ -235,41 +230,6 @@ impl HeartbeatState {
         if let Some(status) = peers.find(|status| status.peer == peer_promise.node) {
             status.promised = status.promised.max(peer_promise);
         }
-    }
-
-    /// Records a prepare for the slots after `after`. Returns whether it is new rather than a
-    /// retry.
-    pub(crate) fn record_prepare(&mut self, ballot: Ballot, after: Index) -> bool {
-        let is_new = (ballot, after) > self.latest_prepare;
-        if is_new {
-            self.latest_prepare = (ballot, after);
-            self.candidate_advanced = true;
-            self.page_transit_rounds = 0;
-            self.resend_backoff.answered();
-        }
-        is_new
-    }
-
-    /// Whether to resend the entries in response to a retried prepare.
-    pub(crate) fn should_resend(&mut self) -> bool {
-        self.page_transit_rounds == 0 && self.resend_backoff.is_due()
-    }
-
-    /// Allows time for a promise page with `payload_bytes` of values to cross a slow link. A resend or a
-    /// campaign during that time would only start the transfer again.
-    pub(crate) const fn on_page_sent(&mut self, payload_bytes: usize) {
-        self.page_transit_rounds = payload_bytes / PROMISE_BYTES_PER_ROUND;
-    }
-
-    /// Ends a round. Returns whether the candidate has advanced, or may still be receiving a page.
-    fn poll_candidate_activity(&mut self, leader_ballot: Ballot) -> bool {
-        let (ballot, _) = self.latest_prepare;
-        let is_reachable = self.responsive_peers().any(|status| status.peer == ballot.node);
-        self.page_transit_rounds = match is_reachable && leader_ballot < ballot {
-            true => self.page_transit_rounds.saturating_sub(1),
-            false => 0,
-        };
-        core::mem::take(&mut self.candidate_advanced) || self.page_transit_rounds > 0
     }
 }
 
@@ -356,6 +316,7 @@ impl MultiPaxos {
         let accepts_offer = offers_quiescence && self.accepts_quiescence(from, round, effects);
         if !accepts_offer {
             self.unquiesce_after_round(from, round, effects);
+            self.unquiesce_if_leader_is_missed(from, effects);
         }
         let round = if accepts_offer { rest::acceptance(round) } else { round };
         let leader_ballot = match self.role {
@@ -463,7 +424,8 @@ impl MultiPaxos {
         match &self.role {
             Role::Leader(_) => self.reconsider_leading(effects),
             Role::Candidate(_) if self.heartbeats.quorum_connected && is_voter => {
-                self.send_prepares(effects)
+                self.send_prepares(effects);
+                self.hold_off_campaigns(effects);
             }
             Role::Candidate(_) => self.become_follower(effects),
             Role::Follower => self.check_leader(heard_from_leader, effects),
@@ -526,7 +488,7 @@ impl MultiPaxos {
         }
         self.leader_ballot = observed_leader;
         self.heartbeats.campaign_postponed &= observed_leader == Ballot::ZERO;
-        let candidate_is_active = self.heartbeats.poll_candidate_activity(observed_leader);
+        let candidate_is_active = self.heartbeats.candidate.end_round();
         let suppress_campaign = candidate_is_active
             || !self.heartbeats.quorum_connected
             || !self.config.options.elections

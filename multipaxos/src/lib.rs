@@ -209,6 +209,7 @@ macro_rules! planted {
 
 mod acceptor;
 mod algorithm;
+mod candidate_watch;
 mod compat;
 mod config;
 mod deferred;

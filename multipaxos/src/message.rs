@@ -122,7 +122,7 @@ pub enum Message {
         chosen: Index,
     },
     /// A replica requests chosen entries that it lacks. An empty range asks the leader to repeat
-    /// its chosen index.
+    /// its chosen index. A candidate requests the slots of a lost `Promise` in the same way.
     Fetch {
         /// The replica has all slots up to this one.
         after: Index,

@@ -133,7 +133,10 @@ impl Protocol for MultiPaxos {
             Input::Timer(Timer::Heartbeat) => self.on_round_end(effects),
             Input::Timer(Timer::Campaign) => self.on_campaign_due(now, effects),
             Input::Durable(lsn) => self.on_durable(lsn, effects),
-            Input::Unreachable(node) => self.on_unreachable(node, effects),
+            Input::Unreachable(node) => {
+                self.heartbeats.candidate.on_unreachable(node);
+                self.on_unreachable(node, effects);
+            }
             Input::Reclaim(before_lsn) => self.on_reclaim(before_lsn, effects),
         }
     }
@@ -217,6 +220,12 @@ impl MultiPaxos {
             Message::Heartbeat { round } => self.on_heartbeat(from, round, effects),
             Message::Alive { round, promised, leader, chosen } => {
                 self.on_alive(from, round, (promised, leader), chosen, effects)
+            }
+            Message::Fetch { after, through }
+                if after < through
+                    && self.heartbeats.candidate.is_page_missing(self.promised, from, through) =>
+            {
+                self.send_promise(self.promised, after, effects);
             }
             Message::Fetch { after, through } => self.on_fetch(from, after, through, effects),
             Message::Learn { runs, chosen } => self.on_learn(from, runs, chosen, effects),

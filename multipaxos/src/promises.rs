@@ -15,6 +15,8 @@ struct AcceptorPromise {
     reported_through: Index,
     /// Whether all pages have arrived. Only then does the promise count.
     is_complete: bool,
+    /// The acceptor has replaced the slots up to this one with a snapshot.
+    trimmed_through: Index,
 }
 
 /// The promises for one ballot, excluding the candidate's own.
@@ -59,6 +61,7 @@ impl Promises {
                     peer,
                     reported_through: chosen_index,
                     is_complete: false,
+                    trimmed_through: Index::ZERO,
                 });
             }
         }
@@ -75,6 +78,24 @@ impl Promises {
     pub(crate) fn incomplete_acceptors(&self) -> impl Iterator<Item = (NodeId, Index)> + '_ {
         let incomplete_acceptors = self.acceptors.iter().filter(|acceptor| !acceptor.is_complete);
         incomplete_acceptors.map(|acceptor| (acceptor.peer, acceptor.reported_through))
+    }
+
+    /// The nodes whose promises are complete, with the last slot that each has reported.
+    pub(crate) fn complete_acceptors(&self) -> impl Iterator<Item = (NodeId, Index)> + '_ {
+        let complete_acceptors = self.acceptors.iter().filter(|acceptor| acceptor.is_complete);
+        complete_acceptors.map(|acceptor| (acceptor.peer, acceptor.reported_through))
+    }
+
+    pub(crate) fn record_trimmed(&mut self, from: NodeId, trimmed_through: Index) {
+        if let Some(acceptor) = self.acceptors.iter_mut().find(|acceptor| acceptor.peer == from) {
+            acceptor.trimmed_through = acceptor.trimmed_through.max(trimmed_through);
+        }
+    }
+
+    /// Whether `peer` can report its slots only after its snapshot is installed here.
+    pub(crate) fn needs_snapshot_of(&self, peer: NodeId, chosen_index: Index) -> bool {
+        let mut acceptors = self.acceptors.iter();
+        acceptors.any(|acceptor| acceptor.peer == peer && acceptor.trimmed_through > chosen_index)
     }
 
     /// Whether the complete promises, plus `own_promise`, form a phase 1 quorum in every

@@ -7,7 +7,7 @@
 //!    heartbeats.
 //! 3. Once every member has accepted, the leader stops its rounds too.
 //! 4. A request, a message, or a report that the leader's node is unreachable wakes a node. That
-//!    node's heartbeats wake the leader.
+//!    node's heartbeats wake the leader or, if the leader stays silent, the other followers.
 //!
 //! The leader does not wait for an unresponsive (*away*) voter if the others form a quorum: see
 //! [`consensus_core::rest`].
@@ -17,6 +17,7 @@
 //! `Confirm` round.
 
 use crate::{
+    heartbeat::UNREACHABLE_AFTER_ROUNDS,
     message::Message,
     node::{MultiPaxos, Role, Timer},
     window::Window,
@@ -237,6 +238,7 @@ impl MultiPaxos {
         }
         self.quiesced_round = self.quiesced_round.max(Some(round));
         self.heartbeats.heard_from_leader = true;
+        self.heartbeats.heartbeats_while_quiesced = 0;
         true
     }
 
@@ -251,6 +253,24 @@ impl MultiPaxos {
         if self.leader_ballot.node == from
             && self.quiesced_round.is_some_and(|accepted_round| round > accepted_round)
         {
+            self.wake_follower(effects);
+        }
+    }
+
+    /// A quiesced follower reports its leader as alive, which keeps the other voters from campaigning.
+    /// Their heartbeats would wake a live leader, and it would repeat its offer. If it does not, this
+    /// node wakes and checks for itself: its host may never report a node that was back only briefly.
+    pub(crate) fn unquiesce_if_leader_is_missed(
+        &mut self,
+        from: NodeId,
+        effects: &mut Effects<Self>,
+    ) {
+        if self.quiesced_round.is_none() || !self.memberships.is_voter(from) {
+            return;
+        }
+        self.heartbeats.heartbeats_while_quiesced += 1;
+        let peer_count = self.heartbeats.peers().count() as u64;
+        if self.heartbeats.heartbeats_while_quiesced > UNREACHABLE_AFTER_ROUNDS * peer_count {
             self.wake_follower(effects);
         }
     }

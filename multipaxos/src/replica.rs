@@ -91,6 +91,10 @@ impl MultiPaxos {
         }
         // A peer's report is valid for one round only, because the peer may have failed since.
         let (peer_chosen, peer_ahead) = core::mem::take(&mut self.peer_ahead);
+        if self.awaits_only_pages() {
+            // The promises carry the same entries.
+            return;
+        }
         if entries_arrived {
             self.catch_up.reminder_count = 0;
         }

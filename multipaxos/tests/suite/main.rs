@@ -13,6 +13,7 @@ mod machines;
 mod mismatched_settings;
 mod model;
 mod paper;
+mod promises;
 mod quiescence;
 mod readmitted;
 mod reconfigure;

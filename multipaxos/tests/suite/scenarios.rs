@@ -30,6 +30,7 @@ consensus_core::scenario_tests! { corpus(), catching multipaxos::PlantedBug =>
     mp13_a_chain_keeps_its_leader
     mp15_a_gap_is_asked_for
     mp17_a_snapshot_covers_what_its_label_says
+    mp20_a_follower_at_rest_checks_a_missed_leader
     mp20_a_group_rests_while_a_voter_is_away
     mp20_a_second_voter_is_lost_at_rest
     mp20_the_leader_is_lost_at_rest

@@ -1,0 +1,107 @@
+//! An acceptor's view of the candidate that it has promised: when to resend a page of its promise,
+//! and when to leave the candidate time to finish.
+//!
+//! The candidate repeats its prepare in every round, whether the page is lost or merely slow. The
+//! acceptor responds with a *probe*: an empty page that begins where the last one ended, and follows
+//! it on the same stream. A candidate that gets the probe without the page sees a gap, and fetches
+//! the missing slots. So a lost page costs a few rounds and a slow one causes no copy, whatever its
+//! size.
+
+use consensus_core::{Ballot, Index, NodeId};
+
+/// Repeats of a prepare before the first probe. The first repeat may follow the prepare at once.
+const RETRIES_BEFORE_PROBE: u32 = 2;
+/// Candidates of releases up to 0.1.3 ignore probes. For them a page is resent after this many
+/// repeats, and after twice as many each time.
+const RETRIES_BEFORE_BLIND_RESEND: u32 = 128;
+/// Rounds for which a repeated prepare shows that the candidate is active. Two, because the rounds of
+/// different nodes differ in length.
+const ACTIVE_ROUNDS: u8 = 2;
+
+/// How to respond to a prepare.
+pub(crate) enum PrepareResponse {
+    Page,
+    Probe { after: Index },
+    Nothing,
+}
+
+/// The last page with entries that was sent to the candidate.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+struct SentPage {
+    through: Index,
+    /// The prepares that have asked for its slots again.
+    retry_count: u32,
+    /// The repeats before the first probe. It doubles with each copy, because a transport that
+    /// reorders messages may let every probe overtake the page.
+    probe_from: u32,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub(crate) struct CandidateWatch {
+    ballot: Ballot,
+    /// The highest slot after which the candidate has asked.
+    asked_after: Index,
+    sent_page: Option<SentPage>,
+    blind_resend_count: u32,
+    /// Rounds for which this node does not campaign against the candidate.
+    active_rounds: u8,
+}
+
+impl CandidateWatch {
+    /// Records a prepare of the promised `ballot`. `can_report` is whether this node has the slots
+    /// after `after` and reaches the candidate. Otherwise a repeat is no sign of progress.
+    pub(crate) fn record_prepare(&mut self, ballot: Ballot, after: Index, can_report: bool) {
+        if ballot != self.ballot {
+            *self = Self { ballot, asked_after: after, active_rounds: 1, ..Self::default() };
+        } else if can_report || after > self.asked_after {
+            self.asked_after = self.asked_after.max(after);
+            self.active_rounds = ACTIVE_ROUNDS;
+        }
+    }
+
+    pub(crate) fn respond_to_prepare(&mut self, after: Index) -> PrepareResponse {
+        let Some(page) = self.sent_page.as_mut().filter(|page| after < page.through) else {
+            return PrepareResponse::Page;
+        };
+        page.retry_count += 1;
+        if page.retry_count >> self.blind_resend_count >= RETRIES_BEFORE_BLIND_RESEND {
+            self.blind_resend_count += 1;
+            PrepareResponse::Page
+        } else if page.retry_count >= page.probe_from {
+            PrepareResponse::Probe { after: page.through }
+        } else {
+            PrepareResponse::Nothing
+        }
+    }
+
+    pub(crate) fn on_page_sent(&mut self, through: Index) {
+        let previous_copy = self.sent_page.take().filter(|page| page.through == through);
+        let probe_from = previous_copy.map_or(RETRIES_BEFORE_PROBE, |page| {
+            (2 * page.probe_from).min(RETRIES_BEFORE_BLIND_RESEND / 2)
+        });
+        self.sent_page = Some(SentPage { through, retry_count: 0, probe_from });
+    }
+
+    /// A lost connection is evidence of loss, so the next prepare gets a page.
+    pub(crate) fn on_unreachable(&mut self, node: NodeId) {
+        if node == self.ballot.node {
+            self.sent_page = None;
+        }
+    }
+
+    /// Whether a fetch of the slots up to `through` is the response to a probe of the `promised` ballot.
+    pub(crate) fn is_page_missing(&self, promised: Ballot, from: NodeId, through: Index) -> bool {
+        let was_probed =
+            |page: &SentPage| page.through == through && page.retry_count >= page.probe_from;
+        self.ballot == promised
+            && from == promised.node
+            && self.sent_page.as_ref().is_some_and(was_probed)
+    }
+
+    /// Ends a heartbeat round. Returns whether the candidate is still collecting promises.
+    pub(crate) const fn end_round(&mut self) -> bool {
+        let is_active = self.active_rounds > 0;
+        self.active_rounds = self.active_rounds.saturating_sub(1);
+        is_active
+    }
+}
