@@ -7,7 +7,7 @@ use alloc::{
     vec::Vec,
 };
 use consensus_core::{
-    Algorithm, Boot, Contract, Members, NodeId, Timeouts,
+    Algorithm, Boot, Contract, Dependency, Members, NodeId, Timeouts,
     service::{DiskUse, register::RegisterService},
 };
 use core::{ops::RangeInclusive, time::Duration};
@@ -85,6 +85,11 @@ impl Algorithm for Paxos {
         let majority = consensus_core::majority(members.count());
         let quorum_size = |configured_size: Option<usize>| configured_size.unwrap_or(majority);
         quorum_size(options.phase1).max(quorum_size(options.phase2))
+    }
+
+    fn read_dependencies(options: &Options, members: &Members, _: NodeId) -> Vec<Dependency> {
+        let quorum_size = options.phase1.unwrap_or(consensus_core::majority(members.count()));
+        vec![Dependency::new("a phase 1 quorum", members.iter(), quorum_size)]
     }
 
     /// Paxos works with any round-trip time, because a timeout that is too short only causes

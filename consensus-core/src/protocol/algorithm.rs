@@ -422,6 +422,17 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         }
     }
 
+    /// The peers that `node` has to reach to read a register. A node that reaches only these still
+    /// accepts reads. Default: the [`dependencies`](Self::dependencies).
+    #[must_use]
+    fn read_dependencies(
+        options: &Self::Options,
+        members: &Members,
+        node: NodeId,
+    ) -> Vec<Dependency> {
+        Self::dependencies(options, members, node)
+    }
+
     /// Whether an external system chooses the leader. If so, a leader with a full disk does not
     /// transfer leadership by itself. Default: false.
     #[must_use]

@@ -198,11 +198,11 @@ impl Assembly {
         let required_peers = RequiredPeers::new::<A>(&protocol_options, &self.members, node);
         #[cfg(feature = "monitor")]
         let has_separate_service_task = self.options.placement == runtime::Placement::Apart;
-        let isolation_detector = super::isolation::IsolationDetector::new::<A>(
+        let quorums = super::isolation::Quorums::new::<A>(
             &protocol_options,
             &self.members,
             node,
-            &endpoint,
+            service.application_name(),
         );
         let parts = NodeParts {
             node,
@@ -252,6 +252,13 @@ impl Assembly {
             let replica = checksums::Replica { handle, watch };
             checksums.start(&endpoint, replica, Box::pin(runtime_node.ended()));
         }
+        let isolation_detector = super::isolation::IsolationDetector::start(
+            quorums,
+            node,
+            &endpoint,
+            runtime_node.watch(),
+            Box::pin(runtime_node.ended()),
+        );
         let participation = Participation::new(
             &endpoint,
             node,

@@ -76,16 +76,23 @@ impl ReplicaGateway {
 
 impl Gateway for ReplicaGateway {
     async fn call(&self, client: ClientId, sequence: Sequence, body: Bytes) -> Answer {
+        let isolation = &self.participation.isolation;
+        let kind = isolation.kind_of(sequence, &body);
         // Boxed, so that the future of every request stays small.
-        if self.participation.is_cut_off()
-            && Box::pin(self.participation.is_cut_off_after_waiting()).await
+        if self.participation.is_cut_off(kind)
+            && Box::pin(self.participation.is_cut_off_after_waiting(kind)).await
         {
             return Answer::Refused(Refusal::NotLeader(None));
         }
         let request_trace = trace::RequestTrace::begin(self.group, client, sequence, body.len());
         #[cfg(feature = "monitor")]
         let started_at = self.durations.begin();
-        let response = self.handle.call(client, sequence, body).await;
+        let reply = self.handle.call(client, sequence, body);
+        let response = if isolation.is_enabled() {
+            isolation.finish_call(kind, reply).await
+        } else {
+            reply.await
+        };
         if matches!(response, Answer::Refused(Refusal::NotLeader(Some(_)))) {
             self.leader_missed();
         }

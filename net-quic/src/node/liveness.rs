@@ -20,7 +20,7 @@ use tokio::{
 /// The group ID that is reserved for liveness probes.
 pub(super) const LIVENESS_GROUP: GroupId = GroupId(u32::MAX);
 /// The interval between probes.
-const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// A peer is reported as failed after this much silence plus two round trips.
 ///
 /// This is longer than an election timeout, because a report wakes every group that the two nodes
@@ -28,6 +28,12 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// their own heartbeats, and a request wakes its group immediately. After a report, a follower
 /// still waits for its own election timeout.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The silence after which a peer counts as failed. A lost packet blocks those behind it until it
+/// has been retransmitted.
+pub(super) fn silence_limit(round_trip: Duration) -> Duration {
+    FAILURE_TIMEOUT + 2 * round_trip
+}
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum LivenessMessage {
@@ -73,9 +79,8 @@ impl LastSeen {
     ) -> Vec<NodeId> {
         let mut timed_out_nodes = Vec::new();
         self.lock().retain(|node, seen_at| {
-            // A lost probe blocks those behind it until it has been retransmitted.
-            let retransmit_allowance = 2 * round_trips.get(node).copied().unwrap_or_default();
-            let is_silent = now.duration_since(*seen_at) > FAILURE_TIMEOUT + retransmit_allowance;
+            let round_trip = round_trips.get(node).copied().unwrap_or_default();
+            let is_silent = now.duration_since(*seen_at) > silence_limit(round_trip);
             timed_out_nodes.extend(is_silent.then_some(*node));
             !is_silent
         });

@@ -1,6 +1,9 @@
 //! Whether a replica takes part in its group, for client requests, readiness and the status.
 
-use super::{bootstrap::describe_wait, isolation::IsolationDetector};
+use super::{
+    bootstrap::describe_wait,
+    isolation::{CallKind, IsolationDetector},
+};
 use crate::{
     Endpoint,
     transport::{
@@ -42,7 +45,7 @@ pub(super) struct Participation {
     settings: Arc<ClusterSettings>,
     #[cfg(feature = "monitor")]
     pub(super) witness: Arc<crate::transport::lineage::witness::Witness>,
-    isolation: Arc<IsolationDetector>,
+    pub(super) isolation: Arc<IsolationDetector>,
 }
 
 impl Participation {
@@ -52,7 +55,7 @@ impl Participation {
         group: GroupId,
         contract: Contract,
         watch: Watch,
-        isolation: IsolationDetector,
+        isolation: Arc<IsolationDetector>,
     ) -> Self {
         Self {
             node,
@@ -63,7 +66,7 @@ impl Participation {
             settings: Arc::clone(endpoint.cluster_settings()),
             #[cfg(feature = "monitor")]
             witness: Arc::clone(endpoint.witness()),
-            isolation: Arc::new(isolation),
+            isolation,
         }
     }
 
@@ -105,21 +108,21 @@ impl Participation {
     }
 
     /// Whether a client request has to go to another node. Runs for every request.
-    pub(super) fn is_cut_off(&self) -> bool {
+    pub(super) fn is_cut_off(&self, kind: CallKind) -> bool {
         // A replicated log rejects requests by itself while it has no leader. Other protocols would
         // keep the client waiting for a quorum, or respond from an empty local state.
         match self.contract {
             Contract::ReplicatedLog => self.doubt().is_some(),
-            _ => self.cut_off_reason().is_some() || self.isolation.is_isolated(&self.watch),
+            _ => self.cut_off_reason().is_some() || self.isolation.lacks_quorum(kind),
         }
     }
 
     /// Waits briefly for bootstrap and startup. Returns whether the replica is still cut off.
-    pub(super) async fn is_cut_off_after_waiting(&self) -> bool {
+    pub(super) async fn is_cut_off_after_waiting(&self, kind: CallKind) -> bool {
         let _ =
             timeout(BOOTSTRAP_WAIT_TIMEOUT, self.bootstrap.wait_until_released(self.group)).await;
-        self.isolation.wait_for_startup(&self.watch).await;
-        self.is_cut_off()
+        self.isolation.wait_for_startup(kind).await;
+        self.is_cut_off(kind)
     }
 
     /// The disk with which `node` bootstrapped the group, if this node has recorded it.

@@ -32,6 +32,14 @@ impl Endpoint {
         }
     }
 
+    /// Returns the current connection to a node.
+    pub(crate) fn weak_connection(
+        &self,
+    ) -> impl Fn(NodeId) -> Option<quinn::Connection> + Send + Sync + use<> {
+        let shared = Arc::downgrade(&self.shared);
+        move |node| shared.upgrade()?.peer_table.find(node)?.connection()
+    }
+
     /// As [`round_trips`](Self::round_trips).
     pub(crate) fn weak_round_trips(
         &self,

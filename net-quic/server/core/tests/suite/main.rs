@@ -7,6 +7,7 @@ mod failover;
 mod founding;
 mod members;
 mod nested_options;
+mod open_calls;
 mod quiescent_shards;
 mod ready;
 mod real_nodes;
