@@ -53,8 +53,11 @@ impl CandidateWatch {
     pub(crate) fn record_prepare(&mut self, ballot: Ballot, after: Index, can_report: bool) {
         if ballot != self.ballot {
             *self = Self { ballot, asked_after: after, active_rounds: 1, ..Self::default() };
-        } else if can_report || after > self.asked_after {
-            self.asked_after = self.asked_after.max(after);
+        } else if after > self.asked_after {
+            self.asked_after = after;
+            self.sent_page = None;
+            self.active_rounds = ACTIVE_ROUNDS;
+        } else if can_report {
             self.active_rounds = ACTIVE_ROUNDS;
         }
     }

@@ -201,12 +201,11 @@ impl MembershipHistory {
         self.active.iter().any(|configuration| configuration.contains(node))
     }
 
-    /// The last slot in which `node` may propose as leader. Unlimited, unless a pending change
-    /// removes its vote.
+    /// The last slot in which `node` may propose as leader. Unlimited, unless a change removes or has
+    /// removed its vote.
     pub(crate) fn last_slot_as_voter(&self, node: NodeId) -> Index {
         let last_position = self.active.iter().rposition(|c| c.contains(node));
-        let next_configuration =
-            last_position.and_then(|last_position| self.active.get(last_position + 1));
+        let next_configuration = self.active.get(last_position.map_or(0, |position| position + 1));
         next_configuration
             .map_or(Index(u64::MAX), |next_configuration| next_configuration.first_slot.previous())
     }

@@ -21,6 +21,8 @@ use consensus_core::{
 
 /// Maximum number of no-ops in one run, which is sent as one message.
 const NOOPS_MAX: u64 = 65_536;
+/// A payload of this size fits one packet, so a copy costs about as much as a no-op.
+const PROBE_BYTES_MAX: usize = 1 << 10;
 
 /// A proposal that has no slot yet.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -45,7 +47,7 @@ pub(crate) struct Leader {
     /// The last slot to propose in, apart from the limit that α sets.
     pub(crate) last_allowed: Index,
     /// The slots up to this one must be filled soon, because a membership change takes effect after
-    /// it.
+    /// it, or because it probes for lost accepts.
     pub(crate) fill_through: Index,
     /// The slot of the newest membership entry that this leader proposed; the maximum index while
     /// such an entry waits for a slot.
@@ -514,14 +516,36 @@ impl MultiPaxos {
     pub(crate) fn on_leader_round_end(&mut self, effects: &mut Effects<Self>) {
         let (chosen_index, heartbeats) = (self.chosen_index, &self.heartbeats);
         // Without elections there are no heartbeats, so assume that every peer is reachable.
-        let has_elections = self.config.options.elections;
+        let options = &self.config.0.options;
+        let has_elections = options.elections;
+        let slot_limit = self.proposal_limit();
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
         for window in &mut leader.windows {
             let is_responsive =
                 !has_elections || heartbeats.recent_chosen_index(window.peer).is_some();
-            window.tick(chosen_index, is_responsive);
+            let Some(newest_slot) = window.tick(chosen_index, is_responsive) else {
+                continue;
+            };
+            let newest_entry = self.slots.gather(newest_slot, newest_slot, 1);
+            let is_large = newest_entry.is_some_and(|run| run.payload_bytes() > PROBE_BYTES_MAX);
+            // A no-op must not separate the parts of a batch, and has to fit into the window.
+            let noop_slot = leader.last_proposed.next();
+            let can_send_noop = leader.pending_proposals.is_empty()
+                && noop_slot <= slot_limit
+                && window
+                    .next_range_to_send(
+                        noop_slot,
+                        options.inflight_accepts_max,
+                        options.inflight_bytes_max,
+                    )
+                    .is_some();
+            if is_large && can_send_noop {
+                leader.fill_through = leader.fill_through.max(noop_slot);
+            } else {
+                window.probe(chosen_index);
+            }
         }
         // The windows now count chosen slots as accepted, which may complete a quorum for later
         // slots.

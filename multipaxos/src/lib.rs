@@ -192,7 +192,7 @@
 //! # Reading order
 //!
 //! `config` · `message` · `record` · `node` (input dispatch) · `group` · `heartbeat` · `settings_check` ·
-//! `election` · `promises` · `leader` · `requests` · `reconfigure` · `readmission` · `window` ·
+//! `election` · `promises` · `candidate_watch` · `leader` · `requests` · `reconfigure` · `readmission` · `window` ·
 //! `acceptor` · `slots` · `replica` · `read` · `lease` · `snapshot` · `reclaim` · `transfer` ·
 //! `recovery` · `status` · `invariant` · `algorithm`.
 #![no_std]

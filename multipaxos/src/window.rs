@@ -22,7 +22,8 @@ struct InFlightAccept {
 ///
 /// An accept counts as lost once a later one has been acknowledged. If nothing is acknowledged, the
 /// newest slot is resent with backoff, and its acknowledgement reveals which others were lost. A
-/// link that is merely slow thus carries almost no duplicates.
+/// large slot is not resent: a no-op is proposed behind it. A link that is merely slow thus carries
+/// almost no duplicates.
 ///
 /// Invariant: `accepted_through` never decreases under one ballot.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -272,11 +273,13 @@ impl Window {
     /// Detects lost accepts, once per heartbeat interval. Only lost slots that are not yet chosen
     /// are resent; the acceptor fetches chosen ones itself. `is_responsive` is whether it has responded
     /// to heartbeats recently.
-    pub(crate) fn tick(&mut self, chosen_index: Index, is_responsive: bool) {
+    ///
+    /// Returns the newest slot in flight if the acceptor is due for a probe.
+    pub(crate) fn tick(&mut self, chosen_index: Index, is_responsive: bool) -> Option<Index> {
         let recently_acked = core::mem::take(&mut self.recently_acked);
         if self.inflight.is_empty() || !is_responsive {
             self.backoff = Backoff::new(RESEND_AFTER_SILENT_ROUNDS);
-            return;
+            return None;
         }
         if self.inflight.iter().any(|accept| accept.is_overtaken) {
             self.declare_lost(chosen_index, |accept| accept.is_overtaken);
@@ -295,15 +298,19 @@ impl Window {
                     self.find_overtaken();
                 }
             } else {
-                self.probe(newest_accept, chosen_index);
+                return Some(newest_accept.last);
             }
         }
+        None
     }
 
-    /// Queues the last slot of `newest_accept` for retransmission. Its other slots stay in
+    /// Queues the last slot of the newest accept for retransmission. Its other slots stay in
     /// flight: on a slow link, a copy of the whole accept would delay the next one in turn.
     #[cold]
-    fn probe(&mut self, newest_accept: InFlightAccept, chosen_index: Index) {
+    pub(crate) fn probe(&mut self, chosen_index: Index) {
+        let Some(newest_accept) = self.inflight.back().copied() else {
+            return;
+        };
         let mut probe = newest_accept;
         if newest_accept.first < newest_accept.last
             && !self.covers(newest_accept.last, newest_accept.last)
@@ -377,6 +384,12 @@ mod tests {
         assert_eq!(window.holds_through(Index(9)), Index(9));
     }
 
+    fn tick(window: &mut Window, chosen_index: Index, is_responsive: bool) {
+        if window.tick(chosen_index, is_responsive).is_some() {
+            window.probe(chosen_index);
+        }
+    }
+
     /// A window with ten single-slot accepts in flight.
     fn window_with_ten_in_flight() -> Window {
         let mut window = Window::new(NodeId(2), Index::ZERO);
@@ -399,13 +412,13 @@ mod tests {
         for slot in [1, 2, 4, 7] {
             window.on_accepted(Index(slot), Index(slot));
         }
-        window.tick(Index::ZERO, true);
+        tick(&mut window, Index::ZERO, true);
         assert_eq!(resend_lost_slots(&mut window), [3, 5, 6]);
-        window.tick(Index::ZERO, true);
+        tick(&mut window, Index::ZERO, true);
         assert_eq!(resend_lost_slots(&mut window), [0; 0]);
         // 8, 9 and 10 were sent before these retransmissions, so they are lost too.
         window.on_accepted(Index(5), Index(6));
-        window.tick(Index::ZERO, true);
+        tick(&mut window, Index::ZERO, true);
         assert_eq!(resend_lost_slots(&mut window), [8, 9, 10, 3]);
         window.on_accepted(Index(3), Index(3));
         window.on_accepted(Index(8), Index(10));
@@ -417,12 +430,12 @@ mod tests {
         let mut window = window_with_ten_in_flight();
         let mut resent_slots = Vec::new();
         for _ in 0..14 {
-            window.tick(Index::ZERO, true);
+            tick(&mut window, Index::ZERO, true);
             resent_slots.extend(resend_lost_slots(&mut window));
         }
         assert_eq!(resent_slots, [10, 10, 10]);
         window.on_accepted(Index(10), Index(10));
-        window.tick(Index::ZERO, true);
+        tick(&mut window, Index::ZERO, true);
         assert_eq!(resend_lost_slots(&mut window), (1..10).collect::<Vec<_>>());
     }
 
@@ -430,11 +443,11 @@ mod tests {
     fn a_full_window_probes_with_one_slot() {
         let mut window = Window::new(NodeId(2), Index::ZERO);
         window.on_sent(Index(1), Index(10), 10);
-        (0..RESEND_AFTER_SILENT_ROUNDS).for_each(|_| window.tick(Index::ZERO, true));
+        (0..RESEND_AFTER_SILENT_ROUNDS).for_each(|_| tick(&mut window, Index::ZERO, true));
         assert_eq!(window.next_range_to_send(Index(10), 1, 10), Some((Index(10), Index(10))));
         window.on_sent(Index(10), Index(10), 1);
         window.on_accepted(Index(10), Index(10));
-        window.tick(Index::ZERO, true);
+        tick(&mut window, Index::ZERO, true);
         assert_eq!(resend_lost_slots(&mut window), (1..10).collect::<Vec<_>>());
     }
 
@@ -442,7 +455,7 @@ mod tests {
     fn chosen_slots_are_not_resent() {
         let mut window = window_with_ten_in_flight();
         window.on_accepted(Index(6), Index(6));
-        window.tick(Index(4), true);
+        tick(&mut window, Index(4), true);
         assert_eq!((window.accepted_through, resend_lost_slots(&mut window)), (Index(4), vec![5]));
     }
 
@@ -451,11 +464,11 @@ mod tests {
     fn resent_slots_do_not_hide_lost_ones() {
         let mut window = window_with_ten_in_flight();
         window.on_accepted(Index(2), Index(2));
-        window.tick(Index::ZERO, true);
+        tick(&mut window, Index::ZERO, true);
         assert_eq!(resend_lost_slots(&mut window), [1]);
         let mut resent_slots = Vec::new();
         for _ in 0..200 {
-            window.tick(Index(2), true);
+            tick(&mut window, Index(2), true);
             resent_slots.extend(resend_lost_slots(&mut window));
         }
         assert!(resent_slots.contains(&10), "{resent_slots:?}");
@@ -467,7 +480,7 @@ mod tests {
         let mut window = window_with_ten_in_flight();
         for slot in [2, 3, 5, 4, 4, 9, 8, 10, 7] {
             window.on_accepted(Index(slot), Index(slot));
-            window.tick(Index::ZERO, false);
+            tick(&mut window, Index::ZERO, false);
         }
         let acked_ranges = [(2, 5), (7, 10)].map(|(first, last)| (Index(first), Index(last)));
         assert_eq!(window.acked_ranges, acked_ranges);
@@ -480,10 +493,10 @@ mod tests {
     #[test]
     fn nothing_is_resent_to_a_silent_acceptor() {
         let mut window = window_with_ten_in_flight();
-        (0..100).for_each(|_| window.tick(Index::ZERO, false));
+        (0..100).for_each(|_| tick(&mut window, Index::ZERO, false));
         assert_eq!(resend_lost_slots(&mut window), [0; 0]);
-        window.tick(Index::ZERO, true);
-        window.tick(Index::ZERO, true);
+        tick(&mut window, Index::ZERO, true);
+        tick(&mut window, Index::ZERO, true);
         assert_eq!(resend_lost_slots(&mut window), [10]);
     }
 }

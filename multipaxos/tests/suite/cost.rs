@@ -1,9 +1,8 @@
 //! Messages and forced writes of each operation, counted exactly.
 
-use crate::cluster::{Cluster, payload_bytes};
+use crate::cluster::{Cluster, log_stream_bytes, payload_bytes};
 use consensus_core::{
-    Algorithm as _, Class, NodeId, Token, Wire as _, contract::replicated_log::Request,
-    log::Commands,
+    Algorithm as _, NodeId, Token, contract::replicated_log::Request, log::Commands,
 };
 use multipaxos::{MultiPaxos, Options, Record};
 use std::time::Duration;
@@ -89,7 +88,11 @@ fn copies_sent_over_slow_links(millis_per_command: u64) -> f64 {
     cluster.run(Duration::from_secs(1));
     let leader = cluster.leaders()[0];
     for (from, to) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
-        cluster.slow_down(from, to, millis_per_command);
+        cluster.limit_bandwidth(
+            (from, to),
+            Duration::from_nanos(millis_per_command),
+            log_stream_bytes,
+        );
     }
     cluster.sent.clear();
     for fill_byte in 0..24 {
@@ -99,7 +102,7 @@ fn copies_sent_over_slow_links(millis_per_command: u64) -> f64 {
     let last_slot = cluster.status(leader).last;
     // Allow ten times the expected transfer time.
     for _ in 0..240 {
-        if (1..=3).all(|node| cluster.status(node).told == last_slot) {
+        if (1..=3).all(|node| cluster.status(node).told >= last_slot) {
             let sent_messages = cluster.sent.iter();
             let sent_bytes: usize =
                 sent_messages.map(|(_, _, message)| payload_bytes(message)).sum();
@@ -136,11 +139,10 @@ fn batches_cross_saturated_links_about_once() {
         for (follower, link_nanos_per_byte) in
             (1..=3).filter(|node| *node != leader).zip(nanos_per_byte)
         {
-            // The messages of a class share a stream, so none overtakes another.
             cluster.limit_bandwidth(
                 (leader, follower),
                 Duration::from_nanos(link_nanos_per_byte),
-                |message| payload_bytes(message) + usize::from(message.class() == Class::Log),
+                log_stream_bytes,
             );
         }
         cluster.sent.clear();

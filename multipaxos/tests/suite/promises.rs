@@ -1,6 +1,6 @@
 //! Elections whose promises are slow or lost.
 
-use crate::cluster::{Cluster, payload_bytes};
+use crate::cluster::{Cluster, log_stream_bytes, payload_bytes};
 use consensus_core::{Class, Input, NodeId, Wire as _};
 use multipaxos::{Message, Options};
 use std::{collections::BTreeSet, time::Duration};
@@ -25,14 +25,11 @@ fn orphan_a_command(
     (cluster, followers)
 }
 
-/// Messages of the log stream wait for each other, and heartbeats overtake them.
 fn slow_down_log_streams(cluster: &mut Cluster, nodes: &[u16]) {
-    let queued_bytes =
-        |message: &Message| payload_bytes(message) + usize::from(message.class() == Class::Log);
     for from in nodes {
         for to in nodes {
             let delay_per_byte = Duration::from_nanos(2_000 + 300 * u64::from(*from));
-            cluster.limit_bandwidth((*from, *to), delay_per_byte, queued_bytes);
+            cluster.limit_bandwidth((*from, *to), delay_per_byte, log_stream_bytes);
         }
     }
 }

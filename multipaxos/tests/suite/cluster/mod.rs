@@ -2,7 +2,7 @@
 //! keep every record.
 
 use consensus_core::{
-    Algorithm, DiskId, Index, Lsn, Members, NodeId, Protocol,
+    Algorithm, Class, DiskId, Index, Lsn, Members, NodeId, Protocol, Wire as _,
     admission::OwnDisk,
     contract::replicated_log::{Event, Member, Membership, PeerView, Request},
     log::{Commands, EntryKind, Run},
@@ -39,6 +39,12 @@ pub(crate) fn payload_bytes(message: &Message) -> usize {
         }
         _ => 0,
     }
+}
+
+/// A message's size on a slow link. Those of the log stream wait for each other, and heartbeats
+/// overtake them.
+pub(crate) fn log_stream_bytes(message: &Message) -> usize {
+    payload_bytes(message) + usize::from(message.class() == Class::Log)
 }
 
 pub(crate) struct Cluster {
