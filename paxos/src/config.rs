@@ -34,7 +34,8 @@ pub struct Options {
     #[doc(alias = "give_up_policy")]
     pub give_up: GiveUp,
     /// Number of attempts (new rounds and timeouts) after which a request ends as
-    /// `Undecided`. At least 1. Default: `None`, retry until the request is cancelled.
+    /// `Undecided`. At least 1. Default: `None`, retry until the request is cancelled or, after ten
+    /// attempts, the peers reported as unreachable leave it no quorum.
     #[doc(alias = "attempts_max")]
     pub attempts: Option<u32>,
     /// Retransmission timeout, randomized between one and two times this value. Must not be zero.

@@ -140,6 +140,7 @@ mod backoff;
 #[cfg(feature = "faults")]
 mod compat;
 mod config;
+mod give_up;
 mod invariant;
 mod learner;
 mod message;

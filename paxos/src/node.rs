@@ -41,6 +41,8 @@ pub struct Paxos {
     pub(crate) pending_requests: HashedMap<Token, PendingOperation>,
     /// Responses of the local acceptor. Each counts only once its record is durable.
     pub(crate) unsynced_responses: Unsynced<LocalResponse>,
+    /// Peers that have sent nothing since the driver reported them as unreachable.
+    pub(crate) lost_peers: SortedSet<NodeId>,
     /// Peers that have sent nothing since their connection was lost or, in thrifty mode, since they
     /// failed to respond to a request. A thrifty proposer prefers the other peers.
     pub(crate) silent_peers: SortedSet<NodeId>,
@@ -114,6 +116,7 @@ impl Protocol for Paxos {
             reads: HashedMap::new(),
             read_numbers_by_key: HashedMap::new(),
             pending_requests: HashedMap::new(),
+            lost_peers: SortedSet::new(),
             unsynced_responses: Unsynced::new(last_lsn),
             silent_peers: SortedSet::new(),
             loss_detector: LossDetector::default(),
@@ -162,6 +165,7 @@ impl Paxos {
             return;
         }
         self.silent_peers.remove(&from);
+        self.lost_peers.remove(&from);
         match message {
             Message::Prepare { instance, ballot } => {
                 self.on_prepare(from, instance, ballot, effects);

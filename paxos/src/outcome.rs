@@ -67,9 +67,14 @@ impl Paxos {
     }
 
     fn is_out_of_attempts(&self, slot: SlotId) -> bool {
-        let attempts_max = self.config.options().attempts;
-        let attempt_count = self.slots.proposal(slot).map_or(0, |proposal| proposal.attempt_count);
-        attempts_max.is_some_and(|attempts_max| attempt_count >= attempts_max)
+        self.slots.proposal(slot).is_some_and(|proposal| {
+            let quorums = self.config.quorums();
+            let quorum_size = match proposal.phase {
+                Phase::Preparing { .. } | Phase::Waiting => quorums.phase1_size(),
+                Phase::Accepting { .. } => quorums.phase2_size(),
+            };
+            self.should_give_up(proposal.attempt_count, quorum_size, proposal.responders())
+        })
     }
 
     /// Starts the next ballot once the backoff has elapsed.
@@ -120,6 +125,7 @@ impl Paxos {
     /// contacts the remaining peers.
     pub(crate) fn on_unreachable(&mut self, node: NodeId, effects: &mut Effects<Self>) {
         self.silent_peers.insert(node);
+        self.lost_peers.insert(node);
         self.sticky_negotiation.on_unreachable(node);
         self.skip_turns_of(node, effects);
         if !self.config.options().thrifty {

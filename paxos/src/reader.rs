@@ -341,8 +341,8 @@ impl Paxos {
             self.start_repair(slot, version, value, effects);
             return;
         }
-        let attempts_max = self.config.options().attempts;
-        if attempts_max.is_some_and(|attempts_max| read.attempt_count >= attempts_max) {
+        let quorum_size = self.config.quorums().phase1_size();
+        if self.should_give_up(read.attempt_count, quorum_size, read.responders) {
             self.give_up_read(read_number, effects);
             return;
         }

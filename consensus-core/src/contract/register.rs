@@ -166,7 +166,7 @@ pub enum Event {
         #[doc(alias = "was_sent_to_acceptors")]
         offered: bool,
     },
-    /// The configured number of attempts is exhausted, and the outcome is unknown: another node may
+    /// The attempts are exhausted or no quorum is reachable. The outcome is unknown: another node may
     /// find the proposed value on an acceptor and get it chosen.
     Undecided {
         /// The token of the request.

@@ -181,3 +181,21 @@ fn learners_report_a_chosen_value_once() {
         assert_eq!(cluster[node].events, std::slice::from_ref(&expected_event));
     }
 }
+
+#[test]
+fn a_request_ends_only_if_reported_peers_leave_it_no_quorum() {
+    for (lost_peers, should_end) in [(&[][..], false), (&[2], false), (&[2, 3], true)] {
+        let mut cluster = cluster(3);
+        let tokens = [cluster.propose(1, "x"), cluster.read(1)];
+        for peer in lost_peers {
+            cluster.input(1, Input::Unreachable(NodeId(*peer)));
+        }
+        cluster.cut(1, 2);
+        cluster.cut(1, 3);
+        cluster.run(std::time::Duration::from_secs(3));
+        for token in tokens {
+            let has_ended = cluster[1].events.contains(&Event::Undecided { token });
+            assert_eq!(has_ended, should_end, "{lost_peers:?}");
+        }
+    }
+}

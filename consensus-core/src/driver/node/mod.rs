@@ -277,7 +277,8 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         hot_vec::push(&mut self.queued_inputs, QueuedInput::Request(request));
     }
 
-    /// Reports a lost connection to `peer`. Optional: it only saves waiting for a timeout.
+    /// Reports a lost connection to `peer`. Paxos needs this to end the requests of a node that
+    /// is cut off. For the other protocols it only saves waiting for a timeout.
     pub fn report_unreachable(&mut self, peer: NodeId) {
         self.queued_inputs.push(QueuedInput::Unreachable(peer));
     }

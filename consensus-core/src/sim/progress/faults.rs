@@ -131,6 +131,19 @@ impl Runner<'_> {
         }
     }
 
+    /// A connection is lost at both ends if a node is down or either direction is closed.
+    pub(super) fn report_lost_connections(&mut self) -> Result<(), Violation> {
+        for node in self.all_nodes() {
+            for peer in self.all_nodes() {
+                let is_cut = self.cuts.contains(&(node, peer)) || self.cuts.contains(&(peer, node));
+                if self.is_up(node) && (is_cut || !self.is_up(peer)) {
+                    self.cluster.report_unreachable(node, node_id(peer))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Starts `nodes`, and opens the links between them.
     pub(super) fn heal(&mut self, nodes: &[usize]) -> Result<(), Violation> {
         for (from, to) in mem::take(&mut self.cuts) {

@@ -195,6 +195,13 @@ impl<P: NodeProtocol<Request: Application<P>>> Cluster for Nodes<P> {
         self.nodes[node_index] = None;
     }
 
+    fn report_unreachable(&mut self, node_index: usize, peer: NodeId) -> Result<(), Violation> {
+        if let Some(node) = &mut self.nodes[node_index] {
+            node.report_unreachable(peer);
+        }
+        Ok(())
+    }
+
     fn call(&mut self, id: u64, replica: Replica, operation: Operation) -> Result<(), Violation> {
         let node = self.nodes[replica.node_index].as_mut().expect("clients call running nodes");
         P::Request::submit(node, Token(id), operation);

@@ -1,6 +1,9 @@
 //! The four rules of progress, each with its exceptions.
 
-use super::{Operation, Replica, node_id, runner::Runner};
+use super::{
+    Operation, Replica, node_id,
+    runner::{Call, Runner},
+};
 use crate::{
     Contract, Violation, majority,
     sim::network::{Bandwidth, Traffic},
@@ -95,9 +98,24 @@ impl Runner<'_> {
     /// **Every call ends**, also at a deposed, removed or isolated node, and when no call follows.
     /// The `healthy_nodes` have a leader. If all nodes are healthy, they also have equal commit
     /// indexes and nothing in doubt.
+    ///
+    /// Exceptions: a register has no heartbeats to tell a slow link from a broken one, so it relies on
+    /// its transport to report lost connections. A machine with shards that is cut off retries its
+    /// calls until their configured timeout; `net-quic` ends them sooner.
     fn check_calls_end(&mut self, healthy_nodes: &[usize]) -> Result<(), Violation> {
         let is_all_healthy = healthy_nodes.len() == self.shape.members.count();
-        self.require_within(CALLS_END, self.wait_max(), &|runner| {
+        let mut deadline = self.now + self.wait_max();
+        if self.profile.contract == Contract::Register {
+            while !self.open_calls.is_empty() && self.now + self.profile.timeout < deadline {
+                self.report_lost_connections()?;
+                self.run_for(self.profile.timeout)?;
+            }
+        }
+        let is_at_faulty_node = |call: &Call| !healthy_nodes.contains(&call.replica.node_index);
+        if self.profile.has_shards && self.open_calls.values().any(is_at_faulty_node) {
+            deadline = deadline + crate::sharded::store::Limits::default().timeout;
+        }
+        self.require_within(CALLS_END, deadline.since(self.now), &|runner| {
             if let Some((id, call)) = runner.open_calls.first_key_value() {
                 let node = node_id(call.replica.node_index);
                 return Some(format!("node {node} has not responded to call {id}"));

@@ -3,7 +3,7 @@
 
 use super::{Cluster, Ending, Operation, Profile, Replica, ReplicaStatus, Shape};
 use crate::{
-    ClientId, Contract, GroupId, Sequence, Time, Violation, Wire as _, bank,
+    ClientId, Contract, GroupId, NodeId, Sequence, Time, Violation, Wire as _, bank,
     contract::replicated_log::MemberChange,
     kv,
     service::{Answer, Call, CallId, Manage, Refusal},
@@ -193,6 +193,13 @@ impl Cluster for Worlds<'_, '_> {
         for world in &mut self.worlds {
             world.crash(node_index, None);
         }
+    }
+
+    fn report_unreachable(&mut self, node_index: usize, peer: NodeId) -> Result<(), Violation> {
+        let mut groups = 0..self.worlds.len();
+        groups.try_for_each(|group| {
+            self.run_turn(group, |world| world.report_unreachable(node_index, peer))
+        })
     }
 
     fn call(&mut self, id: u64, replica: Replica, operation: Operation) -> Result<(), Violation> {
