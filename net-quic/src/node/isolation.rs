@@ -5,7 +5,7 @@
 //! it steps down, and a coordinator aborts a transaction whose participants do not vote.
 
 use super::liveness::{PROBE_INTERVAL, silence_limit};
-use crate::Endpoint;
+use crate::{Endpoint, transport::acknowledged};
 use bytes::Bytes;
 use consensus_core::{
     Algorithm, Contract, Dependency, Members, NodeId, Sequence,
@@ -88,11 +88,10 @@ struct Acknowledgements {
 
 impl Acknowledgements {
     fn of(connection: &Connection) -> Self {
-        let stats = connection.stats();
         Self {
             connection_id: connection.stable_id(),
-            received_count: stats.frame_rx.acks,
-            sent_frame_count: stats.frame_tx.stream,
+            received_count: acknowledged::packet_count(connection),
+            sent_frame_count: connection.stats().frame_tx.stream,
             overdue_check_count: 0,
         }
     }

@@ -14,6 +14,7 @@
 //! `link` and `emulated` emulate slow and lossy networks, and can be read on their own.
 
 pub(crate) mod accept;
+pub(crate) mod acknowledged;
 pub(crate) mod address_book;
 pub(crate) mod admission;
 pub(crate) mod bootstrap;

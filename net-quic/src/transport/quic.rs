@@ -3,6 +3,7 @@
 use crate::error::NetError;
 use crate::pki::identity::Identity;
 use crate::pki::tls;
+use crate::transport::acknowledged::CountingFactory;
 use crate::transport::config::Limits;
 use crate::transport::deadline;
 use quinn::{
@@ -104,7 +105,7 @@ fn transport_config(limits: &Limits) -> Arc<TransportConfig> {
         .max_idle_timeout(IdleTimeout::try_from(limits.idle_timeout).ok())
         .keep_alive_interval(Some(keep_alive_interval(limits)))
         .initial_rtt(limits.initial_rtt)
-        .congestion_controller_factory(Arc::new(congestion))
+        .congestion_controller_factory(Arc::new(CountingFactory(Arc::new(congestion))))
         .datagram_receive_buffer_size(None)
         .allow_spin(false);
     Arc::new(config)

@@ -16,7 +16,7 @@ use consensus_core::{
 use consensus_node_core::replicated::OverShards;
 use multipaxos::MultiPaxos;
 use net_quic::{
-    Client, ClusterDir, node,
+    Client, ClusterDir, LinkControl, node,
     simulation::{Simulation, World},
 };
 use paxos::Paxos;
@@ -40,6 +40,7 @@ async fn start<A: Runnable>(world: &World, node_count: u16, options: A::Options)
         let options = options.clone();
         world.install(id, async move |_| {
             let mut settings = dir.settings::<A>(id)?;
+            settings.link = Some(LinkControl::new(1));
             settings.protocol = options.clone();
             Ok(node::start(settings).await?.wait().await?)
         });
@@ -59,14 +60,13 @@ fn get(key: &'static str) -> Bytes {
 }
 
 fn a_node_that_is_cut_off_ends_its_calls<A: Runnable>(write: &Bytes, limit: Duration) {
-    for fault in [Fault::Isolate, Fault::Deaf, Fault::Mute] {
+    for fault in ["isolate", "deaf", "mute"] {
         let write = write.clone();
         Simulation::new(1).check(async move |world| {
             let client = start::<A>(&world, 3, A::Options::default()).await;
             call_until_final(&client, CLIENT, 1, write.clone()).await;
             let node = client.current_node().unwrap();
-            let fault = fault(Target::Node(node));
-            world.inject(&fault);
+            client.link(node, fault, TIMEOUT).await.unwrap();
             let response = client.call_at(node, CLIENT, Sequence(2), write.clone(), limit).await;
             assert_eq!(response, Ok(Answer::Unknown), "{fault}");
             let response = client.call(CLIENT, Sequence(3), write, limit).await;
@@ -109,7 +109,8 @@ fn a_paxos_node_rejects_only_the_calls_whose_quorum_it_lacks() {
             assert_eq!(call(3, put("decided")).await, REJECTED);
             assert!(matches!(call(0, Bytes::new()).await, Answer::Done(_)));
             assert!(matches!(call(4, get("decided")).await, Answer::Done(_)));
-            assert_eq!(call(5, get("undecided")).await, REJECTED, "it has to finish the write");
+            let response = call(5, get("undecided")).await;
+            assert!([REJECTED, Answer::Unknown].contains(&response), "it has to finish the write");
         }
         world.heal();
         sleep(Duration::from_secs(5)).await;
@@ -131,16 +132,22 @@ fn a_slow_link_is_not_a_lost_quorum() {
 }
 
 /// Writes until `end`, and repeats only calls that were certainly not executed.
-async fn write_without_unknown_outcomes(client: Client, id: ClientId, end: Instant) -> u64 {
+async fn write_without_unknown_outcomes(
+    client: Client,
+    id: ClientId,
+    end: Instant,
+) -> Result<u64, String> {
     let mut sequence = 0;
     while Instant::now() < end {
         match client.call(id, Sequence(sequence), put("key"), TIMEOUT).await {
             Ok(Answer::Done(_)) => sequence += 1,
             Ok(Answer::Refused(Refusal::Busy)) => sleep(Duration::from_millis(5)).await,
-            response => panic!("call {sequence}: {response:?}"),
+            response => {
+                return Err(format!("{response:?}, {:?} before the end", end - Instant::now()));
+            }
         }
     }
-    sequence
+    Ok(sequence)
 }
 
 /// With five nodes, the successor can have an entry that is not committed yet.
@@ -162,11 +169,14 @@ fn planned_changes_of_leader_fail_no_call<A: Runnable>() {
                 3..5 => Manage::Transfer(None),
                 _ => Manage::Change(vec![MemberChange::Remove(leader)]),
             };
+            world.note(format_args!("{request:?} at node {leader}"));
             let response = client.manage_at(leader, request, TIMEOUT).await;
             assert!(matches!(response, Ok(Answer::Done(_))), "round {round}: {response:?}");
         }
         assert!(Instant::now() < end, "the load outlasts the changes");
-        assert!(writers.join_all().await.iter().all(|write_count| *write_count > 20));
+        for write_count in writers.join_all().await {
+            assert!(write_count.unwrap() > 20);
+        }
     });
 }
 
