@@ -14,3 +14,4 @@ mod real_nodes;
 mod released_directories;
 mod shutdown;
 mod support;
+mod wrappers;
