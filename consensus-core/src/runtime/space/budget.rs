@@ -96,7 +96,7 @@ pub(in crate::runtime) struct SpaceBudget {
     /// Whether a write has not fitted the overdraft since it was renewed.
     is_overdraft_spent: AtomicBool,
     is_exhausted: AtomicBool,
-    /// The bytes that unfinished snapshots have already taken out of their claims.
+    /// The bytes that unfinished snapshots have produced.
     unfinished_bytes: AtomicU64,
     state: Mutex<BudgetState>,
 }
@@ -124,6 +124,8 @@ struct Measurement {
     free_bytes: u64,
     log_usage: LogUsage,
     unfinished_bytes: u64,
+    /// The part of `unfinished_bytes` that is already missing from `free_bytes`.
+    written_bytes: u64,
 }
 
 /// A period in which writes are rejected.
@@ -299,7 +301,7 @@ impl SpaceBudget {
             self.lift_limit(&mut state);
             return None;
         };
-        let claimed_bytes = state.claimed_bytes().saturating_sub(measurement.unfinished_bytes);
+        let claimed_bytes = state.claimed_bytes().saturating_sub(measurement.written_bytes);
         // The log's next segment and the overdraft must fit beside the claims. The overdraft counts
         // twice, because the claims grow with the log.
         let overdraft_bytes = log_usage.segment_bytes / 4;
@@ -370,11 +372,24 @@ impl SpaceBudget {
         if state.measurement.is_none_or(|last_measurement| {
             last_measurement.log_usage != log_usage || now - last_measurement.taken_at >= ttl
         }) {
+            let unfinished_bytes = self.unfinished_bytes.load(Relaxed);
+            let free_bytes = measure_free_bytes()?;
+            // A chunk is counted before it is written, and may hold the whole state. Only the space
+            // that has in fact gone, and not to the log, comes out of the claims.
+            let written_bytes = state.measurement.map_or(unfinished_bytes, |last| {
+                let previous_bytes =
+                    last.free_bytes.saturating_add(last.written_bytes + last.log_usage.length());
+                previous_bytes
+                    .saturating_sub(free_bytes)
+                    .saturating_sub(log_usage.length())
+                    .min(unfinished_bytes)
+            });
             state.measurement = Some(Measurement {
                 taken_at: now,
-                unfinished_bytes: self.unfinished_bytes.load(Relaxed),
-                free_bytes: measure_free_bytes()?,
+                free_bytes,
                 log_usage,
+                unfinished_bytes,
+                written_bytes,
             });
         }
         state.measurement
@@ -497,7 +512,9 @@ mod tests {
     async fn a_snapshot_uses_its_own_claim_while_it_is_written() {
         let budget = Arc::<SpaceBudget>::default();
         let mut chunks = budget.track_snapshot(Chunks::new([Bytes::from_static(&[0; 60])]));
+        assert_eq!(update(&budget, 0, 153).await.headroom_bytes, 20);
         chunks.next();
+        assert_eq!(update(&budget, 0, 153).await.headroom_bytes, 20, "nothing is written yet");
         assert_eq!(update(&budget, 0, 153 - 60).await.headroom_bytes, 20);
         drop(chunks);
         assert!(update(&budget, 0, 153 - 60).await.is_paused);
