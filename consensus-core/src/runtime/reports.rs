@@ -224,7 +224,7 @@ impl Reports {
             true if !was_full => {
                 tracing::error!(
                     "the disk is full: until there is space, this node rejects everything except reads of a replicated log, \
-                     and another node takes over as leader unless most disks are full"
+                     and another node takes over as leader if most disks have space"
                 );
             }
             false if was_full => tracing::warn!("the disk has room again"),

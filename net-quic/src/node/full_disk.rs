@@ -1,6 +1,6 @@
 //! Transfers leadership away from a node whose disk is full, which could only reject commands.
 //!
-//! The leader first asks the voters whether they have free space. If a majority of disks is full,
+//! The leader first asks the voters whether they have free space. If half of the disks are full,
 //! it keeps leading and serves reads. A new leader would accept commands that cannot commit, and
 //! the full nodes would write them into the reserve that they need to vote and restart. Unreachable
 //! nodes do not count as full, or one full disk and one restart would stop a group of three.
@@ -125,7 +125,7 @@ async fn wait_until_persistently_full<F: Future<Output = ()>>(
 }
 
 /// Orders the candidates for leadership: first those with free space, then those whose space is
-/// unknown. Returns none if a majority of the voters, including this node, is full.
+/// unknown. Returns none if every majority has a full voter, counting this node.
 ///
 /// Each group starts at another candidate. Otherwise one node would take over all groups and fill
 /// up next. Log lengths do not matter, because a transfer waits for its target to catch up.
@@ -144,7 +144,7 @@ fn rank_successors(
             None => nodes_with_unknown_space.push(node),
         }
     }
-    if 2 * full_count > voter_count {
+    if 2 * full_count >= voter_count {
         return Vec::new();
     }
     for nodes in [&mut nodes_with_space, &mut nodes_with_unknown_space] {
@@ -192,12 +192,20 @@ mod tests {
         assert_eq!(rank_successors(group, 3, space_reports), [node_3, node_2]);
     }
 
+    /// This happens halfway through a move to larger disks. A leader with space would accept writes
+    /// that no majority can store, and the removal of a full member would wait behind them.
+    #[test]
+    fn no_other_voter_leads_where_half_of_the_disks_are_full() {
+        assert_eq!(rank_successors(GroupId(0), 2, [(NodeId(2), Some(true))]), []);
+        let space_reports = [2, 3, 4].map(|node| (NodeId(node), Some(node > 2)));
+        assert_eq!(rank_successors(GroupId(0), 4, space_reports), []);
+    }
+
     /// One full disk must not stop a group that has a majority, for example during a rolling
     /// restart.
     #[test]
-    fn one_full_disk_stops_neither_a_group_of_two_nor_one_with_a_node_down() {
+    fn one_full_disk_does_not_stop_a_group_with_a_node_down() {
         let (group, node_3, has_space) = (GroupId(0), NodeId(3), Some(true));
-        assert_eq!(rank_successors(group, 2, [(node_3, has_space)]), [node_3]);
         // A node that is down does not reply.
         assert_eq!(rank_successors(group, 3, [(node_3, has_space)]), [node_3]);
     }

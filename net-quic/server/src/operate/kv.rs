@@ -138,8 +138,8 @@ fn operator_error(error: SessionError, may_have_written: bool) -> anyhow::Error 
         }
         SessionError::Refused(Refusal::DiskFull) => {
             return refusal(
-                "the disk is full, apart from the room for the next snapshot: enlarge the volumes, or \
-                 write empty values to keys that are no longer needed",
+                "the disk is full, or the rest is kept for the next snapshot: enlarge the volumes, or see \
+                 the other ways out in docs/reference/data-directory.md",
             );
         }
         error => return refused(error),
