@@ -29,6 +29,8 @@ pub(crate) struct Directory {
     membership_version: Mutex<(Epoch, Index)>,
     /// Signaled when a node reports a leader, and when a connection is established or lost.
     pub(super) changed: Notify,
+    /// Nodes that are not learned from reports.
+    ignored_nodes: Mutex<Vec<NodeId>>,
 }
 
 /// The client's view of one group's leader.
@@ -351,11 +353,21 @@ impl Directory {
         }
     }
 
+    pub(crate) fn ignore_node(&self, node: NodeId) {
+        let _no_report_in_progress = lock(&self.membership_version);
+        lock(&self.ignored_nodes).push(node);
+        let known_node = self.nodes.write().unwrap_or_else(PoisonError::into_inner).remove(&node);
+        if let Some(known_node) = known_node {
+            known_node.reset_connection();
+        }
+    }
+
     /// Applies a node's group report. A newer membership replaces the learned nodes; configured
     /// nodes are kept. Once the application uses a group other than group 0, learned nodes are kept
     /// too, because a node reports only the members of its own groups.
-    pub(crate) fn apply_view(&self, view: GroupView) {
+    pub(crate) fn apply_view(&self, mut view: GroupView) {
         let mut membership_version = lock(&self.membership_version);
+        view.members.retain(|node, _| !lock(&self.ignored_nodes).contains(node));
         // A node that was down may report a stale membership.
         let is_newer =
             (view.epoch, view.index) >= *membership_version || view.index > membership_version.1;

@@ -136,6 +136,13 @@ impl Client {
         &self.inner.connector.directory
     }
 
+    /// Forgets `node`, and does not learn it from other nodes again, so that no request waits for a
+    /// member that was removed. Affects the clients of all groups. [`set_host`](Self::set_host) adds
+    /// the node back.
+    pub fn ignore_node(&self, node: NodeId) {
+        self.directory().ignore_node(node);
+    }
+
     /// The known nodes: those configured by the application, and the group's members once a node
     /// has reported them.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> + use<> {

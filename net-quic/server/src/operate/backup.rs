@@ -76,11 +76,11 @@ pub(crate) fn backup(flags: &BackupFlags) -> anyhow::Result<u8> {
                 (!has_several_groups).then(GroupId::default)
             }
         };
-        // The nodes of a configuration file all have the same groups, but those of a service may not.
-        let client = match (group.or(options.required_groups.first().copied()), flags.node) {
-            (Some(group), None) => reach::without_removed(client, &nodes, group).await?,
-            _ => client,
-        };
+        if flags.node.is_none() {
+            // Empty for all groups of a service, which any node may have.
+            let groups: Vec<_> = group.iter().chain(&options.required_groups).copied().collect();
+            reach::ignore_removed(&client, &groups).await;
+        }
         let Some(group) = group else {
             let result = client.backup_groups(&flags.file, &options);
             show_groups(&result.await.map_err(|error| match error {

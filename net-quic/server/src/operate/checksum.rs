@@ -20,7 +20,8 @@ pub(crate) fn checksum(flags: &ChecksumFlags) -> anyhow::Result<u8> {
             Some(config) => reach::select_group(&config, flags.group)?,
             None => reach::service_group(&client, flags.group).await?,
         };
-        let client = reach::without_removed(client, &flags.nodes, group).await?.group(group);
+        reach::ignore_removed(&client, &[group]).await;
+        let client = client.group(group);
         let activity = Activity::begin("checksum", "the replicas are reading their states");
         let report = client.compare_checksums(flags.timeout).await;
         drop(activity);

@@ -1,7 +1,7 @@
 //! Connects an operator to a cluster, using either a node's configuration and the operator
 //! certificate, or the directory of a service's `ClusterDir`.
 
-use super::membership::request_first_status;
+use super::membership::{request_first_status, request_status};
 use crate::{
     exit_status::{refusal, refused},
     flags::{NodeAt, Nodes, Reach},
@@ -9,7 +9,7 @@ use crate::{
     node::config::Config,
 };
 use consensus_core::{GroupId, NodeId};
-use net_quic::{Client, ClusterDir, HostAddress, Limits};
+use net_quic::{Client, ClusterDir, HostAddress, Limits, status::NodeStatus};
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
 /// Timeout for shutting down the runtime. DNS lookups cannot be cancelled, and dropping the runtime
@@ -21,52 +21,11 @@ const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 /// # Errors
 /// A refusal when a file cannot be read.
 pub(super) fn client_to(nodes: &Nodes) -> anyhow::Result<Client> {
-    client_without(nodes, &[])
-}
-
-fn client_without(nodes: &Nodes, omitted_nodes: &[NodeId]) -> anyhow::Result<Client> {
-    let filter = |mut hosts: BTreeMap<_, _>| {
-        hosts.retain(|node, _| !omitted_nodes.contains(node));
-        hosts
-    };
     match (nodes.reach(), &nodes.service.cluster) {
-        (Some(reach), _) => {
-            let config = Config::read(&reach.config)?;
-            client_with_hosts(&reach, &config, filter(config.hosts()))
-        }
-        (None, Some(directory)) => {
-            service_client_with_hosts(directory, filter(hosts_by_id(&nodes.service.at)))
-        }
+        (Some(reach), _) => client_from_config(&reach),
+        (None, Some(directory)) => service_client(directory, &nodes.service.at),
         (None, None) => Err(refusal("pass a node's configuration file with --config")),
     }
-}
-
-/// Replaces `client`, a client to `nodes`, with one that does not know the nodes that `group` has
-/// removed. A configuration keeps listing the initial members, and a request to one that is gone
-/// takes a full timeout.
-///
-/// # Errors
-/// A refusal when a file cannot be read.
-pub(super) async fn without_removed(
-    client: Client,
-    nodes: &Nodes,
-    group: GroupId,
-) -> anyhow::Result<Client> {
-    // A node without a leader may have missed any number of changes.
-    let status = request_first_status(&client.group(group)).await;
-    let status = status.filter(|status| status.leader().is_some());
-    let Some(members) = status.as_ref().and_then(|status| status.members()) else {
-        return Ok(client);
-    };
-    let is_removed = |node: &NodeId| members.all().all(|member| member.node != node.0);
-    let removed_nodes: Vec<_> = client.nodes().filter(is_removed).collect();
-    if removed_nodes.is_empty() {
-        return Ok(client);
-    }
-    let member_client = client_without(nodes, &removed_nodes)?;
-    // The members that were added later are learned from one that responds.
-    let is_reachable = request_first_status(&member_client.group(group)).await.is_some();
-    Ok(if is_reachable { member_client } else { client })
 }
 
 /// Like [`client_to`], for a service whose `ClusterDir` is in `directory`.
@@ -74,13 +33,6 @@ pub(super) async fn without_removed(
 /// # Errors
 /// A refusal when a file cannot be read.
 pub(super) fn service_client(directory: &Path, addresses: &[NodeAt]) -> anyhow::Result<Client> {
-    service_client_with_hosts(directory, hosts_by_id(addresses))
-}
-
-fn service_client_with_hosts(
-    directory: &Path,
-    hosts: BTreeMap<NodeId, HostAddress>,
-) -> anyhow::Result<Client> {
     // Checked here, in order to name the files that an operator needs.
     let ca_path = directory.join("ca.pem");
     let ca_exists = ca_path.try_exists().map_err(|error| {
@@ -97,10 +49,36 @@ fn service_client_with_hosts(
     // Set the addresses afterwards, because `open` does not accept host names.
     let cluster = ClusterDir::open(directory, &[]).map_err(refused)?;
     let client = cluster.operator().map_err(refused)?;
-    for (node, host) in hosts {
+    for (node, host) in hosts_by_id(addresses) {
         client.set_host(node, host);
     }
     Ok(client)
+}
+
+/// Makes `client` ignore the nodes that the leaders of all `groups` have removed. A configuration
+/// keeps listing the initial members, and a request to one that is gone takes a full timeout.
+pub(super) async fn ignore_removed(client: &Client, groups: &[GroupId]) {
+    for node in removed_nodes(client, groups).await.unwrap_or_default() {
+        client.ignore_node(node);
+    }
+}
+
+/// `None` if there are none, or a membership is unknown.
+async fn removed_nodes(client: &Client, groups: &[GroupId]) -> Option<Vec<NodeId>> {
+    let mut nodes: Vec<_> = client.nodes().collect();
+    let mut drop_members = |status: &NodeStatus| {
+        let members = status.members()?;
+        nodes.retain(|node| members.all().all(|member| member.node != node.0));
+        (!nodes.is_empty()).then_some(())
+    };
+    for group in groups {
+        let group_client = client.group(*group);
+        let status = request_first_status(&group_client).await?;
+        drop_members(&status)?;
+        // The node that responded first may have missed an addition.
+        drop_members(&request_status(&group_client, status.leader()?).await.ok()?)?;
+    }
+    (!groups.is_empty()).then_some(nodes)
 }
 
 /// A service's nodes by ID. Initial members are numbered in list order.
