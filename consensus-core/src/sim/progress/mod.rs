@@ -114,6 +114,8 @@ pub(super) struct Profile {
     options_text: String,
     contract: Contract,
     has_shards: bool,
+    /// The replicated logs of one instance of the algorithm: its shards, or else 1.
+    log_count: usize,
     elects_leader: bool,
     timeouts: Timeouts,
     /// The election timeout, or its closest equivalent.
@@ -150,6 +152,7 @@ impl Profile {
             options_text: format!("{options:?}"),
             contract: A::CONTRACT,
             has_shards,
+            log_count: setting("shards").and_then(|(_, count)| count.parse().ok()).unwrap_or(1),
             elects_leader: A::elects_leader(&A::config(&options, members, NodeId(1))?),
             timeouts,
             timeout: timeouts.silence_max().clamp(timeouts.value(), 2 * timeouts.value()),

@@ -245,7 +245,8 @@ impl Runner<'_> {
             let is_last_window = self.now >= deadline;
             let Activity { traffic, write_count } = self.measure_idle_window()?;
             // The numbers in heartbeats grow, and leaders of several groups may now share a link.
-            let bytes_max = (1 + self.shape.group_count) * heartbeats.traffic.bytes;
+            let leader_count = self.shape.group_count * self.profile.log_count;
+            let bytes_max = (1 + leader_count) * heartbeats.traffic.bytes;
             if write_count <= 2 * heartbeats.write_count && traffic.bytes <= bytes_max {
                 self.count_check(CLUSTER_RESTS);
                 return Ok(());
