@@ -108,3 +108,30 @@ impl CandidateWatch {
         is_active
     }
 }
+
+/// Delays the campaigns of a node that a rival out of its reach keeps preempting. Neither sees the
+/// other's prepares, so with slow pages they would preempt each other forever.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub(crate) struct DuelBackoff {
+    remaining_rounds: u8,
+    next_wait_rounds: u8,
+}
+
+impl DuelBackoff {
+    /// The wait must grow faster than the queue, to which every campaign adds a page.
+    const GROWTH: u8 = 4;
+
+    pub(crate) fn on_preempted(&mut self) {
+        self.remaining_rounds = self.next_wait_rounds;
+        self.next_wait_rounds = self.next_wait_rounds.max(1).saturating_mul(Self::GROWTH);
+    }
+
+    /// Ends a heartbeat round. Returns whether this node still waits.
+    pub(crate) fn end_round(&mut self, has_leader: bool) -> bool {
+        if has_leader {
+            *self = Self::default();
+        }
+        self.remaining_rounds = self.remaining_rounds.saturating_sub(1);
+        self.remaining_rounds > 0
+    }
+}

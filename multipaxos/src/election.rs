@@ -372,6 +372,12 @@ impl MultiPaxos {
         let is_own_ballot = ballot == self.promised && ballot.node == self.config.node;
         if is_own_ballot && peer_promise > ballot && peer_promise.is_sound() {
             self.heartbeats.record_higher_promise(peer_promise);
+            if matches!(self.role, Role::Candidate(_))
+                && self.config.options.elections
+                && !self.is_responsive(peer_promise.node)
+            {
+                self.heartbeats.duel.on_preempted();
+            }
             if !matches!(self.role, Role::Follower) {
                 self.become_follower(effects);
             }

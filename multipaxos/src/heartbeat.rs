@@ -16,7 +16,7 @@
 //! ```
 
 use crate::{
-    candidate_watch::CandidateWatch,
+    candidate_watch::{CandidateWatch, DuelBackoff},
     group::MembershipHistory,
     message::Message,
     node::{MultiPaxos, Role, Timer},
@@ -99,6 +99,7 @@ pub(crate) struct HeartbeatState {
     /// A message from the leader itself arrived in this round.
     pub(crate) heard_from_leader: bool,
     pub(crate) candidate: CandidateWatch,
+    pub(crate) duel: DuelBackoff,
     /// Heartbeats from other voters since this node last accepted the leader's offer to quiesce.
     pub(crate) heartbeats_while_quiesced: u64,
     /// The campaign timer is set.
@@ -126,6 +127,7 @@ impl HeartbeatState {
             quorum_connected: false,
             heard_from_leader: false,
             candidate: CandidateWatch::default(),
+            duel: DuelBackoff::default(),
             heartbeats_while_quiesced: 0,
             campaign_timer_set: false,
             chosen_history: [Index::ZERO; 3],
@@ -478,6 +480,7 @@ impl MultiPaxos {
         if is_preempted || !self.heartbeats.quorum_connected {
             return self.become_follower(effects);
         }
+        self.heartbeats.duel = DuelBackoff::default();
         self.on_leader_round_end(effects);
     }
 
@@ -489,7 +492,9 @@ impl MultiPaxos {
         self.leader_ballot = observed_leader;
         self.heartbeats.campaign_postponed &= observed_leader == Ballot::ZERO;
         let candidate_is_active = self.heartbeats.candidate.end_round();
+        let is_backing_off = self.heartbeats.duel.end_round(observed_leader != Ballot::ZERO);
         let suppress_campaign = candidate_is_active
+            || is_backing_off
             || !self.heartbeats.quorum_connected
             || !self.config.options.elections
             || !self.is_voter();

@@ -85,6 +85,19 @@ fn an_acceptor_that_has_finished_waits_for_a_slower_one() {
     }
 }
 
+/// Two nodes reach a quorum only through the same two acceptors.
+#[test]
+fn candidates_that_cannot_hear_each_other_end_their_duel() {
+    for seed in 0..5 {
+        let (mut cluster, followers) = orphan_a_command(5, 256 << 10, 4);
+        cluster.randomize_timeouts(seed);
+        cluster.cut(followers[0], followers[1]);
+        slow_down_log_streams(&mut cluster, &followers);
+        let outage = time_to_elect(&mut cluster, |_| {});
+        assert!(outage < Duration::from_secs(8), "seed {seed}: {outage:?}");
+    }
+}
+
 /// Drops the first page that carries entries. Returns its sender and its receiver.
 fn lose_first_page(cluster: &mut Cluster) -> (u16, u16) {
     let end_time = cluster.now + Duration::from_secs(1);
