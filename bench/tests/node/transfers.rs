@@ -4,7 +4,8 @@
 use crate::{applications::Log, cluster::MEMBERS};
 use bytes::Bytes;
 use consensus_core::{
-    Index, NodeId, Token,
+    Decoder, Field, Index, NodeId, Token,
+    contract::replicated_log::Manifest,
     node::{LogEvent, MemoryStore, Node},
 };
 use rand::{RngExt as _, SeedableRng as _};
@@ -282,7 +283,48 @@ fn a_follower_within_keep_bytes_needs_no_snapshot<P: Log>() {
     assert_eq!(network.replicas[&id].restore_count, 0);
 }
 
+fn an_invalid_offer_is_counted_and_dropped<P: Log>() {
+    const OFFER_KIND: u8 = 3;
+    const STATE_BYTES: usize = 40_000;
+    let split_offer = |bytes: &Bytes| {
+        (1..bytes.len()).filter(|start| bytes[start - 1] == OFFER_KIND).find_map(|start| {
+            let manifest = Manifest::take(&mut Decoder::new(bytes.slice(start..))).ok()?;
+            (manifest.size == STATE_BYTES as u64).then(|| (bytes[..start].to_vec(), manifest))
+        })
+    };
+    let alterations: [fn(&mut Manifest); 3] = [
+        |manifest| manifest.size += 1,
+        |manifest| manifest.members = Default::default(),
+        |manifest| {
+            manifest.id.0 |= u128::from(u64::MAX);
+            manifest.index = Index(u64::MAX);
+            manifest.size = 0;
+        },
+    ];
+    for alter in alterations {
+        let (mut network, id) = Network::<P>::with_lagging_follower(100, STATE_BYTES);
+        let (from, (mut offer, mut manifest)) = (0..5_000)
+            .find_map(|_| {
+                network.run(MILLISECOND);
+                network
+                    .in_flight
+                    .values()
+                    .rev()
+                    .find_map(|(from, _, bytes)| Some((*from, split_offer(bytes)?)))
+            })
+            .unwrap();
+        alter(&mut manifest);
+        manifest.put(&mut offer);
+        network.replicas.get_mut(&id).unwrap().node.receive(from, offer);
+        network.in_flight.clear();
+        network.run(5 * SECOND);
+        assert_eq!(network.replicas[&id].node.dropped_messages().count(), 1);
+        assert_eq!(network.replicas[&id].restore_count, 1);
+    }
+}
+
 for_both_logs!(
+    an_invalid_offer_is_counted_and_dropped,
     a_snapshot_in_one_message_may_outlast_the_election_timeout,
     a_snapshot_arrives_at_the_speed_of_the_link,
     a_snapshot_arrives_although_its_chunks_delay_heartbeats,

@@ -137,6 +137,9 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         state: Option<Bytes>,
     ) -> Result<(), DecodeError> {
         if index_of(manifest.id) != manifest.index
+            || manifest.index.0 > u64::MAX / 2
+            || !manifest.members.is_sound()
+            || manifest.coming.iter().any(|(_, members)| !members.is_sound())
             || state.as_ref().is_some_and(|state| state.len() as u64 != manifest.size)
         {
             return Err(DecodeError::OutOfRange { what: "snapshot manifest" });
@@ -146,8 +149,9 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         let should_replace = |current: &Download| {
             let is_silent = self.now.since(current.last_heard) > REPLACE_AFTER;
             if (current.sender, current.sender_disk) == (peer, disk) {
-                manifest.id != current.manifest.id
-                    && (is_silent || manifest.index > current.manifest.index)
+                // The sender cannot serve a download with a wrong size, but still responds to probes.
+                (manifest.id, manifest.size) != (current.manifest.id, current.manifest.size)
+                    && (is_silent || manifest.index >= current.manifest.index)
             } else {
                 is_silent || self.protocol.leader() == Some(peer)
             }
