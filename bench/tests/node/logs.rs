@@ -183,7 +183,38 @@ fn a_membership_change_returns_its_token<P: Log>() {
     }
 }
 
+fn overlapping_changes_each_end_once<P: Log>() {
+    let seed_count = std::env::var("NODE_SEEDS").map_or(2, |count| count.parse().unwrap());
+    for seed in 0..seed_count {
+        let (mut cluster, ..) = start_cluster::<P>(P::cheap_membership_options(), seed);
+        cluster.crash_points.sync_mode.set(SyncMode::Late);
+        cluster.is_lossy = true;
+        for round in 0..6 {
+            let target = MEMBERS[round / 2];
+            let change = if round % 2 == 0 { MemberChange::Demote } else { MemberChange::Promote };
+            for tick in 0..20 {
+                cluster.isolated_node = (tick > seed % 8).then_some(MEMBERS[round % 3]);
+                for id in MEMBERS {
+                    cluster.node(id).change_members(CHANGE_TOKEN, [change(target)]);
+                }
+                cluster.submit();
+                cluster.run_ticks(1);
+            }
+            cluster.run_ticks(60);
+            cluster.isolated_node = None;
+            cluster.complete_operations(2);
+            cluster.run_until("all results", |cluster| cluster.history.change_results.len() >= 60);
+            cluster.converge();
+            let results = std::mem::take(&mut cluster.history.change_results);
+            assert_eq!(results.len(), 60, "seed {seed}, round {round}");
+            cluster.restart(target);
+            cluster.complete_operations(1);
+        }
+    }
+}
+
 for_both_logs!(
+    overlapping_changes_each_end_once,
     a_membership_change_returns_its_token,
     a_lost_store_is_replaced_despite_any_crash,
     a_wiped_node_completes_no_quorum,
