@@ -133,6 +133,11 @@ impl Algorithm for ThreePhase {
         Some(timeouts.stretched_when(may_scale))
     }
 
+    #[inline]
+    fn commit_event(event: &Self::Event) -> Option<&Self::Event> {
+        Some(event)
+    }
+
     fn checkpoint_at(
         &mut self,
         last_commit: Transaction,

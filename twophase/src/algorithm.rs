@@ -125,6 +125,11 @@ impl Algorithm for TwoPhase {
         record::checkpoint_tail(self.participant.open_commits())
     }
 
+    #[inline]
+    fn commit_event(event: &Self::Event) -> Option<&Self::Event> {
+        Some(event)
+    }
+
     fn checkpoint_at(
         &mut self,
         last_commit: Transaction,

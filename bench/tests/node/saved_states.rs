@@ -159,3 +159,33 @@ fn twophase_checkpoints_are_safe_in_any_order() {
 fn threephase_checkpoints_are_safe_in_any_order() {
     check_checkpoints::<threephase::ThreePhase>();
 }
+
+fn check_pipelined_checkpoints<P: Commit>() {
+    let mut node = start::<P>();
+    let mut previous = commit(&mut node, "a");
+    for (state, work) in [("", "b"), ("a", "c"), ("ab", "d")] {
+        let next = commit(&mut node, work);
+        node.request(Request::Checkpoint { state: state.into() });
+        node.request(Request::Done { transaction: previous, kept: Kept::Log });
+        previous = next;
+    }
+    run(&mut node);
+    assert_eq!(node.skipped_checkpoints(), 0);
+    assert_eq!(commit_contents(run(&mut reopen(node))), ["ab", "c", "d"]);
+}
+
+#[test]
+fn a_resource_that_always_has_an_open_commit_can_checkpoint() {
+    check_pipelined_checkpoints::<twophase::TwoPhase>();
+    check_pipelined_checkpoints::<threephase::ThreePhase>();
+}
+
+#[test]
+fn generic_code_need_not_name_the_event_type() {
+    fn list_in_doubt<P: Algorithm<Request = Request>>() -> Vec<P::Event> {
+        let mut node = start::<P>();
+        node.request(Request::ListInDoubt { token: Token(1) });
+        run(&mut node)
+    }
+    assert!(matches!(list_in_doubt::<twophase::TwoPhase>()[..], [Event::InDoubt { .. }]));
+}

@@ -6,7 +6,7 @@ use crate::{
     RecoverError, Timeouts,
     admission::{OwnDisk, Roster},
     contract::{
-        atomic_commit::{Transaction, Unresolved},
+        atomic_commit::{self, Transaction, Unresolved},
         replicated_log::{History, LogView, SnapshotId},
     },
     fault::FaultKind,
@@ -176,6 +176,15 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     fn end_checkpoint(&mut self, effects: &mut Effects<Self>) -> Bytes {
         let _ = effects;
         Bytes::new()
+    }
+
+    /// The same event, if it belongs to the contract of atomic commit. With `None`, the default, a
+    /// `Node` cannot detect a checkpoint that is out of order.
+    #[doc(hidden)]
+    #[inline]
+    fn commit_event(event: &Self::Event) -> Option<&atomic_commit::Event> {
+        let _ = event;
+        None
     }
 
     /// Logs a resource's `state` that includes the commits up to and including `last_commit`, in the

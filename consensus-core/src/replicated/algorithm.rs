@@ -7,7 +7,7 @@ use super::{
 use crate::{
     Algorithm, Boot, Contract, Dependency, Epoch, Members, NodeId, Timeouts,
     admission::Roster,
-    contract::atomic_commit::Unresolved,
+    contract::atomic_commit::{self, Unresolved},
     fault::FaultKind,
     log::{Eviction, Run},
     protocol::algorithm::Description,
@@ -26,6 +26,10 @@ impl<H: Hosting> Algorithm for Replicated<H> {
 
     fn config(options: &Options<H>, members: &Members, node: NodeId) -> Result<Config<H>, String> {
         Config::new(options, members, node)
+    }
+
+    fn commit_event(event: &Self::Event) -> Option<&atomic_commit::Event> {
+        H::Outer::commit_event(event)
     }
 
     fn ignored_options(options: &Options<H>, _: bool) -> Vec<String> {

@@ -2,10 +2,7 @@
 //! others reach the application unchanged.
 #![allow(unnameable_types, reason = "the traits are sealed")]
 
-use super::{
-    checkpoints::Checkpoints,
-    log::{LogEvent, LogState},
-};
+use super::log::{LogEvent, LogState};
 use crate::{
     Algorithm, Protocol,
     contract::{atomic_commit, register, replicated_log},
@@ -22,7 +19,7 @@ impl<P: Algorithm<Event: Adapter<<P as Protocol>::Request>>> NodeProtocol for P 
 pub type EventOf<P> = <<P as Protocol>::Event as Adapter<<P as Protocol>::Request>>::Output;
 
 /// The event type of the contract whose requests are `R`.
-pub trait Adapter<R>: Sized {
+pub trait Adapter<R> {
     /// The event that the application sees.
     type Output;
 
@@ -31,15 +28,18 @@ pub trait Adapter<R>: Sized {
 
     /// Notes that the application has taken an event.
     #[inline]
-    fn on_taken(_: &Self::Output, _: &mut LogState, _: &mut Checkpoints) {}
+    fn on_taken(_: &Self::Output, _: &mut LogState) {}
 
-    /// Notes the events with which the protocol has started.
-    fn on_started(_: &[Self], _: &mut Checkpoints) {}
-
-    /// Whether the protocol may see this request of the application.
+    /// The protocol's event, if the application sees it unchanged.
     #[inline]
-    fn admit(_: &R, _: &mut Checkpoints) -> bool {
-        true
+    fn untranslated(_: &Self::Output) -> Option<&Self> {
+        None
+    }
+
+    /// The same request, if this is the contract of atomic commit.
+    #[inline]
+    fn commit_request(_: &R) -> Option<&atomic_commit::Request> {
+        None
     }
 
     /// The same event, if this is the contract of replicated logs.
@@ -57,21 +57,23 @@ pub trait Adapter<R>: Sized {
 #[diagnostic::on_unimplemented(
     note = "a replicated log has a method for each request, such as `Node::propose`"
 )]
-pub trait DirectRequest {}
-
-impl DirectRequest for register::Request {}
-impl DirectRequest for atomic_commit::Request {}
-
-impl<E> Adapter<register::Request> for E {
-    type Output = Self;
-
+pub trait DirectRequest {
+    /// The same request, if this is the contract of atomic commit.
     #[inline]
-    fn deliver(self, _: &mut LogState, events: &mut VecDeque<Self>) {
-        events.push_back(self);
+    fn as_commit(&self) -> Option<&atomic_commit::Request> {
+        None
     }
 }
 
-impl Adapter<atomic_commit::Request> for atomic_commit::Event {
+impl DirectRequest for register::Request {}
+impl DirectRequest for atomic_commit::Request {
+    #[inline]
+    fn as_commit(&self) -> Option<&Self> {
+        Some(self)
+    }
+}
+
+impl<R: DirectRequest, E> Adapter<R> for E {
     type Output = Self;
 
     #[inline]
@@ -80,17 +82,13 @@ impl Adapter<atomic_commit::Request> for atomic_commit::Event {
     }
 
     #[inline]
-    fn on_taken(event: &Self, _: &mut LogState, checkpoints: &mut Checkpoints) {
-        checkpoints.on_event_taken(event);
-    }
-
-    fn on_started(events: &[Self], checkpoints: &mut Checkpoints) {
-        checkpoints.on_started(events);
+    fn untranslated(event: &Self) -> Option<&Self> {
+        Some(event)
     }
 
     #[inline]
-    fn admit(request: &atomic_commit::Request, checkpoints: &mut Checkpoints) -> bool {
-        checkpoints.admit(request)
+    fn commit_request(request: &R) -> Option<&atomic_commit::Request> {
+        request.as_commit()
     }
 }
 
@@ -103,7 +101,7 @@ impl Adapter<replicated_log::Request> for replicated_log::Event {
     }
 
     #[inline]
-    fn on_taken(event: &LogEvent, log: &mut LogState, _: &mut Checkpoints) {
+    fn on_taken(event: &LogEvent, log: &mut LogState) {
         log.snapshots.on_event_taken(event);
     }
 

@@ -39,7 +39,7 @@ use crate::{
     },
     hot_vec,
 };
-use adapter::{Adapter as _, DirectRequest};
+use adapter::{Adapter, DirectRequest};
 use alloc::{boxed::Box, collections::VecDeque, string::ToString, vec::Vec};
 use bytes::Bytes;
 use checkpoints::Checkpoints;
@@ -267,9 +267,8 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     where
         P::Request: DirectRequest,
     {
-        if P::Event::admit(&request, &mut self.checkpoints) {
-            self.enqueue(request);
-        }
+        self.checkpoints.on_request_queued(request.as_commit());
+        self.enqueue(request);
     }
 
     #[inline]
@@ -291,7 +290,9 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             // Comes last, so that a caller who collects the events has applied all others by then.
             return self.log.snapshots.take_due_event().and_then(P::Event::log_event);
         };
-        P::Event::on_taken(&event, &mut self.log, &mut self.checkpoints);
+        P::Event::on_taken(&event, &mut self.log);
+        let untranslated = <P::Event as Adapter<P::Request>>::untranslated(&event);
+        self.checkpoints.on_event_taken(untranslated.and_then(P::commit_event));
         Some(event)
     }
 

@@ -103,6 +103,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         if self.has_unreported_sync() {
             self.report_sync(&mut release_before, &mut send);
         }
+        self.checkpoints.on_step();
         let mut queued_inputs = mem::take(&mut self.queued_inputs);
         let mut result = Ok(());
         hot_vec::drain_each(&mut queued_inputs, |input| {
@@ -189,7 +190,11 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     fn handle_queued(&mut self, input: QueuedInput<P>) -> Result<(), NodeError> {
         match input {
             QueuedInput::Message(from, message) => self.handle_message(from, message)?,
-            QueuedInput::Request(request) => self.handle(Input::Request(request)),
+            QueuedInput::Request(request) => {
+                if self.checkpoints.admit(P::Event::commit_request(&request)) {
+                    self.handle(Input::Request(request));
+                }
+            }
             QueuedInput::Snapshot(manifest, state) => {
                 self.offer_snapshot(manifest.id, state, Request::SnapshotTaken(manifest))?;
             }
@@ -205,7 +210,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             }
             QueuedInput::Start => {
                 self.handle(Input::Start);
-                P::Event::on_started(&self.stepper.effects.events, &mut self.checkpoints);
+                self.checkpoints.on_started::<P>(&self.stepper.effects.events);
             }
         }
         Ok(())
