@@ -216,6 +216,8 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         if let Some((number, bytes)) = chunk {
             let range = chunk_range(number, download.manifest.size);
             if range.is_none_or(|range| range.len() != bytes.len()) {
+                // Asking again would count as progress, so the sender would never offer anew.
+                self.log.transfers.download = None;
                 return Err(DecodeError::OutOfRange { what: "snapshot chunk" });
             }
             download.on_chunk(number, bytes, self.now);
