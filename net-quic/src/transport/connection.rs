@@ -228,6 +228,8 @@ async fn serve(
             close_reason = &mut exchange_task => return close_reason,
             stream = connection.accept_uni() => match stream {
                 Ok(stream) => {
+                    // In every wire version, a peer opens streams only if it accepts this lineage.
+                    shared.witness.record_acceptance(peer.node);
                     let (shared, peer) = (Arc::clone(shared), Arc::clone(peer));
                     let (opened_classes, peer_position) = (Arc::clone(&opened_classes), Arc::clone(&peer_position));
                     tasks.spawn(async move {

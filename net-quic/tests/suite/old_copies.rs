@@ -348,8 +348,7 @@ fn a_node_from_a_restore_drill_does_not_stop_the_majority() {
             nodes.commit_command().await;
             assert!(stale_node.readiness().is_err());
             assert!(nodes.running_nodes.values().all(|node| node.readiness().is_ok()));
-            // In version 6, the majority may have stopped it.
-            assert!(stale_node.shutdown().await.is_ok() || version < 7);
+            stale_node.shutdown().await.unwrap();
             nodes.start(1).await;
             nodes.commit_command().await;
         });
@@ -374,13 +373,59 @@ fn deleting_the_marker_clears_a_wrong_verdict_but_not_a_right_one() {
 }
 
 #[test]
-fn a_majority_stops_an_old_copy_in_the_wire_version_of_release_0_1_3() {
-    in_virtual_time(async {
-        let mut nodes = Nodes::new().await;
-        let copy_dir = nodes.copy_node_3_dir();
-        nodes.stop_all().await;
-        nodes.start_all(&[1, 2, 3], false, 6).await;
-        nodes.stop(3).await;
-        nodes.assert_stops_as_old_copy(&copy_dir).await;
-    });
+fn an_accused_copy_forms_no_quorum_with_a_node_that_missed_the_fork() {
+    // After a drill the accusation is mutual. Release 0.1.3 has wire version 6.
+    for (drill_count, version) in [(0, 6), (2, 7)] {
+        in_virtual_time(async move {
+            let mut nodes = Nodes::new().await;
+            nodes.stop_all().await;
+            for id in [1, 2] {
+                copy_directory(&nodes.dir.data(NodeId(id)), &nodes.drill_dir(id));
+            }
+            for _ in 0..drill_count {
+                nodes.start_all(&[1, 2], true, version).await;
+                nodes.stop_all().await;
+            }
+            nodes.start_all(&[1, 2], false, version).await;
+            nodes.commit_command().await;
+            nodes.stop(1).await;
+            nodes.start_all(&[1], true, version).await;
+            nodes.stop(2).await;
+            nodes.start_all(&[3], false, version).await;
+            sleep(3 * CONNECT_TIME).await;
+            let reason = nodes.running_nodes[&1].readiness().unwrap_err();
+            assert!(reason.contains("for an old copy"), "{reason}");
+            let reason = nodes.running_nodes[&3].readiness().unwrap_err();
+            assert!(version < 7 || reason.contains("node 1 withholds its votes"), "{reason}");
+
+            // Node 3 has recorded nothing of the copy, so it accepts the original.
+            nodes.stop(1).await;
+            node::check_not_old_copy(&nodes.drill_dir(1)).unwrap();
+            nodes.start_all(&[1], false, version).await;
+            let client = nodes.dir.client().unwrap();
+            assert_eq!(add(&mut client.session(WAIT_LIMIT).await.unwrap(), 1).await, 3);
+        });
+    }
+}
+
+#[test]
+fn a_healthy_node_votes_again_after_a_restart_or_once_its_accuser_is_repaired() {
+    for restarted_node in [1, 2] {
+        in_virtual_time(async move {
+            let mut nodes = Nodes::after_restore_drill().await;
+            nodes.start_all(&[1, 2], false, 7).await;
+            nodes.stop_all().await;
+            nodes.start_all(&[1], true, 7).await;
+            nodes.start_all(&[2], false, 7).await;
+            nodes.stop(1).await;
+            nodes.start_all(&[3], false, 7).await;
+            let reason = nodes.running_nodes[&3].readiness().unwrap_err();
+            assert!(reason.contains("node 2 withholds its votes"), "{reason}");
+            if restarted_node == 2 {
+                nodes.stop(2).await;
+            }
+            nodes.start(restarted_node).await;
+            nodes.commit_command().await;
+        });
+    }
 }

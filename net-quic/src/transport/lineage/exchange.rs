@@ -4,12 +4,13 @@
 //! recorded and no message is read unless both accept.
 //!
 //! Release 0.1.3 sends no verdict. It accuses a peer by closing the connection with [`OLD_COPY`], and
-//! stops whenever it receives that code. So the code is sent and obeyed only for a majority.
+//! stops whenever it receives that code. So only a node with a majority behind it sends the code,
+//! and a node that receives it [withholds its votes](super::standing) instead of stopping.
 
 use super::{
     Evidence, Lineage, Relation,
     verdict::Verdict,
-    witness::{Conflict, PeerDisk, PeerPosition},
+    witness::{PeerDisk, PeerPosition},
 };
 use crate::transport::{
     bulk::{self, TransferMessage},
@@ -73,10 +74,19 @@ pub(crate) async fn run(
     established: &mut EstablishedConnection,
 ) -> Result<PeerPosition, CloseReason> {
     check_not_stopped(shared)?;
+    let witness = &shared.witness;
+    let has_verdicts = established.version >= VERDICT_SINCE;
+    let disk = (peer.node, established.hello.disk);
+    let blocking_accuser = || witness.blocking_accuser(disk, peer_count(shared));
+    // Without verdicts, the peer would record this lineage at once, and later reject the original.
+    if !has_verdicts && let Some(accuser) = blocking_accuser() {
+        let description = describe_withholding(shared.hello.node, peer.node, accuser);
+        witness.set_conflict(peer.node, description.clone());
+        return Err(CloseReason::new(Counter::StaleBoot, description));
+    }
     if established.version < LINEAGE_SINCE {
         return Ok(PeerPosition::default());
     }
-    let witness = &shared.witness;
     let deadline = shared.limits.frame_deadline;
     let announcement = witness
         .own_lineage()
@@ -89,20 +99,26 @@ pub(crate) async fn run(
         Some(lineage) => judge(shared, connection, peer, &established.hello, lineage).await,
         None => Verdict::Accepted,
     };
-    let has_verdicts = established.version >= VERDICT_SINCE;
+    let sent = match (sent, blocking_accuser()) {
+        (Verdict::Accepted, Some(accuser)) => Verdict::Withheld { accuser },
+        (sent, _) => sent,
+    };
     let received = if has_verdicts {
         send_and_receive(established, &sent, deadline.saturating_add(ORIGINAL_TIMEOUT)).await?
     } else {
         Verdict::Accepted
     };
-    let Some(description) = describe_conflict(connection, peer.node, &sent, &received) else {
+    let Some(description) =
+        describe_conflict(connection, shared.hello.node, peer.node, &sent, &received)
+    else {
         return match lineage {
             Some(lineage) => record(shared, peer, &established.hello, lineage),
             None => Ok(PeerPosition::default()),
         };
     };
     let close_reason = CloseReason::new(Counter::StaleBoot, &description);
-    witness.set_conflict(peer.node, Conflict { description, demands_stop: false });
+    witness.set_conflict(peer.node, description);
+    witness.record_verdict(peer.node, &received);
     if let Some(evidence) = received.objection()
         && witness.must_stop(peer.node, &sent, &received)
     {
@@ -112,8 +128,9 @@ pub(crate) async fn run(
         // Closing would discard a verdict that the peer has not acknowledged.
         let _ = established.send.finish();
         let _ = timeout(deadline, established.send.stopped()).await;
-    } else if let Verdict::Accused { evidence, connected_peers, .. } = &sent
-        && is_majority(shared, connected_peers.len() + 1)
+    } else if let Verdict::Accused { evidence, witnessed_lineage, connected_peers } = &sent
+        && let Some(lineage) = &lineage
+        && may_demand_stop(shared, lineage, witnessed_lineage, connected_peers.len())
     {
         connection.close(OLD_COPY, evidence.as_bytes());
     }
@@ -235,13 +252,24 @@ async fn running_original_address(
 /// The text for the log and for readiness. `None` if both ends accept each other.
 fn describe_conflict(
     connection: &Connection,
+    node: NodeId,
     peer: NodeId,
     sent: &Verdict,
     received: &Verdict,
 ) -> Option<String> {
     let address = connection.remote_address();
     let finding = match (sent.objection(), received.objection()) {
-        (None, None) => return None,
+        (None, None) => {
+            return match (sent, received) {
+                (Verdict::Withheld { accuser }, _) => {
+                    Some(describe_withholding(node, peer, *accuser))
+                }
+                (_, Verdict::Withheld { accuser }) => {
+                    Some(describe_withholding(peer, node, *accuser))
+                }
+                _ => None,
+            };
+        }
         (None, Some(evidence)) => return Some(describe_accusation(peer, evidence)),
         (Some(evidence), None) => format!(
             "node {peer} at {address} seems to run on an old copy of its data directory: {evidence}"
@@ -259,9 +287,30 @@ fn describe_accusation(peer: NodeId, evidence: &str) -> String {
     format!("node {peer} takes this node for an old copy: {evidence}. {CONFLICT_ADVICE}")
 }
 
-/// Whether `node_count` nodes are a majority of all nodes that this process has known.
-fn is_majority(shared: &Shared, node_count: usize) -> bool {
-    node_count >= majority(shared.peer_table.all().len() + 1)
+fn describe_withholding(accused: NodeId, peer: NodeId, accuser: NodeId) -> String {
+    format!(
+        "node {accused} withholds its votes from node {peer}, because node {accuser} takes node \
+         {accused} for an old copy. {CONFLICT_ADVICE}"
+    )
+}
+
+/// The number of peers that this process has known.
+fn peer_count(shared: &Shared) -> usize {
+    shared.peer_table.all().len()
+}
+
+/// Whether to stop an accused peer of release 0.1.3, which cannot weigh the accusation itself.
+fn may_demand_stop(
+    shared: &Shared,
+    claimed: &Lineage,
+    witnessed: &Lineage,
+    connected_count: usize,
+) -> bool {
+    let peer_count = peer_count(shared);
+    // The copy's original may have been part of this node's majority, and is gone now.
+    let is_first_start = claimed.first_boot_apart_from(witnessed) == claimed.current_start.boot;
+    connected_count + 1 >= majority(peer_count + 1)
+        || (is_first_start && shared.witness.is_accepted_by_majority(peer_count))
 }
 
 /// Handles an accusation by a `peer` of release 0.1.3. Call it before closing the connection here,
@@ -269,15 +318,14 @@ fn is_majority(shared: &Shared, node_count: usize) -> bool {
 pub(crate) fn check_close_reason(shared: &Shared, connection: &Connection, peer: NodeId) {
     if let Some(ConnectionError::ApplicationClosed(close)) = connection.close_reason()
         && close.error_code == OLD_COPY
-        && shared.witness.own_lineage().is_some()
+        && let Some(own_lineage) = shared.witness.own_lineage()
     {
         let evidence = String::from_utf8_lossy(&close.reason);
         let description = describe_accusation(peer, &evidence);
         shared.stats.count_and_warn(Counter::StaleBoot, peer, &description);
-        shared.witness.set_conflict(peer, Conflict { description, demands_stop: true });
-        if is_majority(shared, shared.witness.stop_demand_count()) {
-            stop(shared, peer, &evidence);
-        }
+        shared.witness.set_conflict(peer, description);
+        // The fork is unknown, so no contact of an earlier start counts.
+        shared.witness.record_accusation(peer, own_lineage.current_start.boot);
     }
 }
 

@@ -5,6 +5,7 @@
 
 use super::{
     Lineage, Start,
+    standing::Standing,
     verdict::Verdict,
     witness::{Contacts, PeerDisk, Witness},
 };
@@ -31,6 +32,7 @@ struct Directory {
     lineage: Lineage,
     peers: Vec<(PeerDisk, Lineage)>,
     contacts: Contacts,
+    standing: Standing,
     is_marked: bool,
     /// One bit for each record. The rule sees neither this field nor those below.
     records: u64,
@@ -38,12 +40,17 @@ struct Directory {
     has_started_since_copy: bool,
     /// One bit for each directory of each peer that has connected to such a start.
     partners: [u8; 3],
+    /// The peers that have rejected the current start.
+    rejected_by: [bool; 3],
+    /// Whether any peer has accepted the current start.
+    was_accepted: bool,
 }
 
 impl Directory {
     fn witness(&self) -> Witness {
         let witness = Witness::default();
         witness.start(self.lineage.clone(), self.peers.clone(), &self.contacts);
+        witness.lock_standing().clone_from(&self.standing);
         witness
     }
 }
@@ -68,11 +75,14 @@ impl Cluster {
             lineage: Lineage::new(Start { boot: Boot(1), nonce: 0, position: 0 }),
             peers: Vec::new(),
             contacts: Vec::new(),
+            standing: Standing::default(),
             is_marked: false,
             records: 0,
             seen_records: [0; 3],
             has_started_since_copy: false,
             partners: [0; 3],
+            rejected_by: [false; 3],
+            was_accepted: false,
         };
         Self {
             directories: NODES.map(|_| vec![directory.clone()]),
@@ -112,6 +122,9 @@ impl Cluster {
                 self.active[node] = index;
                 let directory = self.directory(node);
                 directory.has_started_since_copy = true;
+                directory.standing = Standing::default();
+                directory.rejected_by = [false; 3];
+                directory.was_accepted = false;
                 directory.lineage = directory.lineage.followed_by(Start {
                     boot: Boot(directory.lineage.current_start.boot.0 + 1),
                     nonce: index as u64,
@@ -143,7 +156,11 @@ impl Cluster {
         let connected = NODES.into_iter().filter(|other| self.is_connected[node][*other]);
         let connected: Vec<_> = connected.map(disk).collect();
         let witness = self.directory(node).witness();
-        witness.judge(disk(peer), &self.directory(peer).lineage, None, &connected)
+        let verdict = witness.judge(disk(peer), &self.directory(peer).lineage, None, &connected);
+        match (verdict, witness.blocking_accuser(disk(peer), 2)) {
+            (Verdict::Accepted, Some(accuser)) => Verdict::Withheld { accuser },
+            (verdict, _) => verdict,
+        }
     }
 
     fn connect(&mut self, a: usize, b: usize, rule: StopRule) -> Result<(), &'static str> {
@@ -154,7 +171,15 @@ impl Cluster {
         }
         let third = 3 - a - b;
         for (node, peer, sent, received) in [(a, b, &from_a, &from_b), (b, a, &from_b, &from_a)] {
-            if *received != Verdict::Accepted && self.directories[node].len() == 1 {
+            let directory = self.directory(node);
+            if matches!(sent, Verdict::Withheld { .. }) && directory.partners[peer] != 0 {
+                return Err("a minority separates the members of a majority");
+            }
+            let witness = directory.witness();
+            witness.record_verdict(disk(peer).0, received);
+            directory.standing.clone_from(&witness.lock_standing());
+            directory.rejected_by[peer] |= received.objection().is_some();
+            if received.objection().is_some() && self.directories[node].len() == 1 {
                 return Err("a directory that was never copied is rejected");
             }
             let partners = self.directory(node).partners[third];
@@ -179,16 +204,24 @@ impl Cluster {
 
     fn admit(&mut self, node: usize, peer: usize) -> Result<(), &'static str> {
         let Directory { lineage, records, .. } = self.directory(peer).clone();
+        let is_copy = self.active[node] == 1;
         let peer_index = self.active[peer];
         self.is_connected[node][peer] = true;
         let directory = self.directory(node);
         if directory.seen_records[peer] & !records != 0 {
             return Err("a witness admits a directory that lacks records");
         }
+        let is_in_doubt = directory.rejected_by[3 - node - peer] && !directory.was_accepted;
+        if is_copy && is_in_doubt && !directory.rejected_by[peer] && directory.partners[peer] == 0 {
+            return Err("an accused copy forms a quorum with a node that has missed the fork");
+        }
+        directory.was_accepted = true;
         directory.seen_records[peer] = records;
         directory.partners[peer] |= u8::from(directory.has_started_since_copy) << peer_index;
         let witness = directory.witness();
         witness.observe(disk(peer), lineage, |_| Ok::<_, &str>(()))?;
+        witness.record_acceptance(disk(peer).0);
+        directory.standing.clone_from(&witness.lock_standing());
         directory.peers = witness.peers();
         directory.peers.sort_by_key(|(disk, _)| *disk);
         directory.contacts = witness.contacts();
@@ -213,7 +246,7 @@ fn explore(rule: StopRule) -> Result<usize, String> {
     let copied = [&running[..], &NODES.map(Step::Copy)].concat();
     let mut prefixes = vec![Vec::new(), running, copied.clone()];
     for drill in [&NODES[..], &[0, 1]] {
-        for real in [&NODES[..], &[1, 2], &[]] {
+        for real in [&NODES[..], &[0, 1], &[1, 2], &[]] {
             prefixes.push([copied.clone(), run_together(drill, 1), run_together(real, 0)].concat());
         }
     }

@@ -11,11 +11,13 @@
 //! ```
 //!
 //! This file compares two lineages. `witness` holds what a node has seen, `verdict` decides which
-//! node stops, `exchange` applies both to a connection, and `node::old_copy` stores the result.
+//! node stops, `standing` restricts an accused node that keeps running, `exchange` applies them to
+//! a connection, and `node::old_copy` stores the result.
 
 pub(crate) mod exchange;
 #[cfg(test)]
 mod histories;
+mod standing;
 #[cfg(test)]
 mod tests;
 mod verdict;

@@ -26,6 +26,7 @@ pub(super) enum Verdict {
     /// The receiver must not connect, but may be the original.
     Rejected {
         reason: String,
+        witnessed_lineage: Lineage,
     },
     /// The receiver runs on a copy, according to the sender's history.
     Accused {
@@ -35,22 +36,27 @@ pub(super) enum Verdict {
         /// The processes of third nodes to which the sender is connected.
         connected_peers: Vec<(PeerDisk, Start)>,
     },
+    /// The sender accepts the receiver's history, but its own is [in doubt](super::standing).
+    Withheld {
+        accuser: NodeId,
+    },
 }
 
 codec! {
     Verdict version 1 {
         1 since 1 Control => Accepted {},
-        2 since 1 Control => Rejected { reason },
+        2 since 1 Control => Rejected { reason, witnessed_lineage },
         3 since 1 Control => Accused { evidence, witnessed_lineage, connected_peers },
+        4 since 1 Control => Withheld { accuser },
     }
 }
 
 impl Verdict {
-    /// Why the connection is rejected, if it is.
+    /// Why the receiver's history is rejected, if it is.
     pub(super) fn objection(&self) -> Option<&str> {
         match self {
-            Self::Accepted => None,
-            Self::Rejected { reason } => Some(reason),
+            Self::Accepted | Self::Withheld { .. } => None,
+            Self::Rejected { reason, .. } => Some(reason),
             Self::Accused { evidence, .. } => Some(evidence),
         }
     }
@@ -74,9 +80,10 @@ impl Witness {
             Relation::Same | Relation::Successor | Relation::Predecessor | Relation::Original => {
                 Verdict::Accepted
             }
-            Relation::Superseded => {
-                Verdict::Rejected { reason: ConnectionRejected::Superseded.to_string() }
-            }
+            Relation::Superseded => Verdict::Rejected {
+                reason: ConnectionRejected::Superseded.to_string(),
+                witnessed_lineage,
+            },
             Relation::Copy(evidence) => Verdict::Accused {
                 evidence: evidence.to_string(),
                 witnessed_lineage,
@@ -91,8 +98,10 @@ impl Witness {
 
     /// Whether this node stops after it has `sent` one verdict to `peer` and `received` the other.
     pub(super) fn must_stop(&self, peer: NodeId, sent: &Verdict, received: &Verdict) -> bool {
-        let (Verdict::Accepted, Verdict::Accused { witnessed_lineage, connected_peers, .. }) =
-            (sent, received)
+        let (
+            Verdict::Accepted | Verdict::Withheld { .. },
+            Verdict::Accused { witnessed_lineage, connected_peers, .. },
+        ) = (sent, received)
         else {
             return false;
         };

@@ -1,6 +1,6 @@
 //! A node's own lineage, and the lineages that it has seen of its peers.
 
-use super::{Lineage, Relation};
+use super::{Lineage, Relation, standing::Standing};
 use consensus_core::{Boot, DiskId, NodeId};
 use std::collections::BTreeMap;
 use std::sync::{
@@ -22,15 +22,6 @@ pub(crate) type PeerPosition = Arc<AtomicU64>;
 /// For each peer, this node's own boot number at their last connection.
 pub(crate) type Contacts = Vec<(PeerDisk, Boot)>;
 
-/// Why the last connection with a peer was rejected.
-#[derive(Debug)]
-pub(super) struct Conflict {
-    #[cfg_attr(not(feature = "monitor"), allow(dead_code))]
-    pub(super) description: String,
-    /// Whether a peer of release 0.1.3 has told this node to stop.
-    pub(super) demands_stop: bool,
-}
-
 /// Shared by a node's log and its endpoint. The default belongs to an endpoint without a disk.
 #[derive(Debug, Default)]
 pub(crate) struct Witness {
@@ -39,7 +30,9 @@ pub(crate) struct Witness {
     is_log_closed: AtomicBool,
     /// In the order of their last connections.
     peers: Mutex<Vec<WitnessedPeer>>,
-    conflicts: Mutex<BTreeMap<NodeId, Conflict>>,
+    /// Why the last connection with a peer was rejected.
+    conflicts: Mutex<BTreeMap<NodeId, String>>,
+    standing: Mutex<Standing>,
     /// A peer's proof that this node runs on a copy.
     evidence: OnceLock<String>,
     /// Notified when there is evidence, or the peers' lineages should be stored without delay.
@@ -70,7 +63,11 @@ impl Witness {
         self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn lock_conflicts(&self) -> MutexGuard<'_, BTreeMap<NodeId, Conflict>> {
+    pub(super) fn lock_standing(&self) -> MutexGuard<'_, Standing> {
+        self.standing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn lock_conflicts(&self) -> MutexGuard<'_, BTreeMap<NodeId, String>> {
         self.conflicts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -140,12 +137,8 @@ impl Witness {
     }
 
     /// Remembers `conflict` until `peer` connects.
-    pub(super) fn set_conflict(&self, peer: NodeId, conflict: Conflict) {
+    pub(super) fn set_conflict(&self, peer: NodeId, conflict: String) {
         self.lock_conflicts().insert(peer, conflict);
-    }
-
-    pub(super) fn stop_demand_count(&self) -> usize {
-        self.lock_conflicts().values().filter(|conflict| conflict.demands_stop).count()
     }
 
     /// Describes a conflict with a peer that is not among `connected_nodes`.
@@ -153,7 +146,7 @@ impl Witness {
     pub(crate) fn conflict(&self, connected_nodes: &[NodeId]) -> Option<String> {
         let conflicts = self.lock_conflicts();
         let (_, conflict) = conflicts.iter().find(|(peer, _)| !connected_nodes.contains(peer))?;
-        Some(conflict.description.clone())
+        Some(conflict.clone())
     }
 
     /// `None` if nothing was seen of `disk`.
@@ -175,7 +168,6 @@ impl Witness {
             claimed_lineage.relation_to(&peers[index].lineage())
         });
         decide(relation)?;
-        self.lock_conflicts().remove(&disk.0);
         let own_boot = self.own_lineage.get().map_or(Boot(0), |own| own.current_start.boot);
         if index.is_none_or(|index| peers[index].own_boot != own_boot) {
             // A crash must not make this node forget that a peer has accepted this start.
