@@ -4,6 +4,7 @@ use super::{
     HostSurvivor, RecoveryError, RegisterSurvivors, Survivor,
     existing::TempDirectory,
     group_dir, map_io_error,
+    old_copies::check_one_history,
     seed::{self, SeedData},
     with_state,
 };
@@ -151,6 +152,13 @@ pub fn create_cluster<A: Runnable>(
     if dir.exists() {
         return Err(RecoveryError::Exists(dir.to_owned()));
     }
+    let survivor_dirs: Vec<&Path> = match source {
+        Source::Backup(_) | Source::GroupsBackup(_) => Vec::new(),
+        Source::Survivors(survivors) => survivors.iter().map(Survivor::dir).collect(),
+        Source::Hosts(hosts) => hosts.iter().map(HostSurvivor::dir).collect(),
+        Source::Registers(survivors) => survivors.dirs.iter().map(AsRef::as_ref).collect(),
+    };
+    check_one_history(&survivor_dirs)?;
     // Holds the snapshots that are taken of states on disk.
     let temp_dir = TempDirectory(atomic_rename::temporary_path(dir));
     let group_seeds = match source {

@@ -177,6 +177,14 @@ pub enum RecoveryError {
          lost: add the directories of more nodes, or use `RecoveryOptions::without_quorum`"
     )]
     NoQuorum,
+    /// Each of these two survivors proves that the other is an old copy, as after a restore drill.
+    #[error(
+        "{} and {} each take the other for an old copy, so two copies of the cluster have run: pass \
+         only the directories of the one that served the clients",
+        .0[0].display(),
+        .0[1].display()
+    )]
+    ConflictingHistories([PathBuf; 2]),
 }
 
 /// The directory of `group` within the data directory `data_dir`.

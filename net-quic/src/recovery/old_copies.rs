@@ -1,5 +1,6 @@
 //! Applies the [lineage rule](crate::transport::lineage) to the directories of stopped nodes.
 
+use super::RecoveryError;
 use crate::{
     node::{StartError, check_not_old_copy, stored_lineages},
     transport::lineage::{Lineage, Relation, Start, witness::PeerDisk},
@@ -27,6 +28,16 @@ pub fn find_old_copies(dirs: &[PathBuf]) -> BTreeMap<PathBuf, String> {
             Some((directory.path.to_owned(), directory.evidence(&directories)?))
         })
         .collect()
+}
+
+/// Checks that no two of `dirs` accuse each other. Terms and ballots of two histories cannot be
+/// compared, so the abandoned one could win.
+pub(super) fn check_one_history(dirs: &[&Path]) -> Result<(), RecoveryError> {
+    if dirs.len() < 2 {
+        return Ok(());
+    }
+    let directories: Vec<_> = dirs.iter().copied().filter_map(Directory::read).collect();
+    directories.iter().try_for_each(|directory| directory.check_no_conflict(&directories))
 }
 
 struct Directory<'a> {
@@ -58,17 +69,20 @@ impl<'a> Directory<'a> {
         )
     }
 
+    fn check_no_conflict(&self, directories: &[Self]) -> Result<(), RecoveryError> {
+        let is_mutual = |other: &&Self| {
+            other.path != self.path && self.is_rejected_by(other) && other.is_rejected_by(self)
+        };
+        directories.iter().find(is_mutual).map_or(Ok(()), |other| {
+            Err(RecoveryError::ConflictingHistories([self.path, other.path].map(Path::to_owned)))
+        })
+    }
+
     fn evidence(&self, directories: &[Self]) -> Option<String> {
-        let mut witnesses = directories.iter().filter(|witness| self.is_rejected_by(witness));
-        let is_mutual = |witness: &&Self| witness.path != self.path && witness.is_rejected_by(self);
-        if let Some(witness) = witnesses.clone().find(is_mutual) {
-            return Some(format!(
-                "it and {} each take the other for an old copy. If two copies of the cluster have \
-                 run, pass only the directories of the one that served the clients",
-                witness.path.display()
-            ));
+        if let Err(conflict) = self.check_no_conflict(directories) {
+            return Some(conflict.to_string());
         }
-        if let Some(witness) = witnesses.next() {
+        if let Some(witness) = directories.iter().find(|witness| self.is_rejected_by(witness)) {
             return Some(format!(
                 "it is an old copy: {} has seen a later state of node {}",
                 witness.path.display(),

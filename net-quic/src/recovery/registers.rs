@@ -27,8 +27,8 @@ use std::{
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct RegisterSurvivors {
-    /// One of the directories, for errors.
-    dir: PathBuf,
+    /// At least one.
+    pub(super) dirs: Vec<PathBuf>,
     protocol: &'static str,
     records: Vec<Bytes>,
     intact_nodes: BTreeSet<NodeId>,
@@ -105,7 +105,7 @@ impl RegisterSurvivors {
             bytes.into()
         };
         Ok(Self {
-            dir: first_log.dir.clone(),
+            dirs: dirs.to_vec(),
             protocol: A::NAME,
             records: records.iter().map(encode).collect(),
             intact_nodes,
@@ -147,14 +147,14 @@ impl RegisterSurvivors {
     }
 
     pub(super) fn seed_data<A: Runnable>(&self) -> Result<SeedData, RecoveryError> {
-        check_protocol::<A>(&self.dir, self.protocol)?;
+        check_protocol::<A>(&self.dirs[0], self.protocol)?;
         Ok(SeedData {
             group: GROUP_ZERO,
             history: History::default(),
             snapshot: None,
             sessions_max: None,
             register_records: Some(self.records.clone()),
-            application: crate::node::stored_application(&self.dir, GROUP_ZERO).ok().flatten(),
+            application: crate::node::stored_application(&self.dirs[0], GROUP_ZERO).ok().flatten(),
         })
     }
 }
