@@ -19,6 +19,7 @@ impl ClusterDir {
     ///
     /// The old directory is [renamed](OfflineDirectory::archive). If it is intact and the groups
     /// have admitted it, it is kept instead. To replace such a directory, move it away first.
+    /// Only the running node's `is_directory_accepted` shows whether a kept directory is an old copy.
     ///
     /// ```no_run
     /// # use consensus_core::{NodeId, kv::store::KeyValue};

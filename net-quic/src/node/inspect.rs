@@ -79,6 +79,21 @@ impl StatusSource {
         })
     }
 
+    /// Whether the leader or a majority has accepted the history of the data directory.
+    ///
+    /// # Errors
+    /// A sentence about a conflict with a peer, unless they have.
+    #[cfg(feature = "monitor")]
+    pub(super) fn is_directory_accepted(&self) -> Result<bool, String> {
+        let witness = &self.participation.witness;
+        if witness.is_accepted_by_majority((self.maintained_peers)().len())
+            || self.watch.status().leader.is_some_and(|leader| witness.is_accepted_by(leader))
+        {
+            return Ok(true);
+        }
+        witness.conflict(&[]).map_or(Ok(false), Err)
+    }
+
     #[cfg(feature = "monitor")]
     fn check_serving(&self) -> Result<(), String> {
         let (status, applied_index) = (self.watch.status(), self.watch.counts().applied);

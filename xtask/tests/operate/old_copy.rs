@@ -101,3 +101,59 @@ fn a_node_that_was_added_in_a_restore_drill_does_not_keep_the_real_cluster_from_
     }
     run(&["kv", "key", "second"]);
 }
+
+#[test]
+fn recover_and_rejoin_reject_a_directory_from_a_restore_drill() {
+    let directory = TestDir::new("drill-directory");
+    let mut cluster = Cluster::bootstrap(&directory, "raft");
+    let write =
+        |value| directory.expect_exit(0, &["kv", "key", value, "--config", "old/node-1.toml"]);
+    let program = crate::program().as_ref();
+    write("first");
+    cluster.kill_all();
+    let shell = |script: &str| {
+        let status =
+            Command::new("sh").args(["-ec", script]).current_dir(directory.0.join("old")).status();
+        assert!(status.unwrap().success());
+    };
+    shell("mkdir real drill; cp -a data-? real");
+    for (value, script) in
+        [("drill", "mv data-? drill; mv real/* ."), ("real", "rm -r data-1; mv drill/data-1 .")]
+    {
+        // Each write needs node 1, so both peers witness its history.
+        cluster.start_node(1, program);
+        for peer in [2, 3] {
+            cluster.start_node(peer, program);
+            write(value);
+            cluster.stop_node(peer);
+        }
+        cluster.stop_node(1);
+        shell(script);
+    }
+
+    let address_list = join_addresses(&free_addresses(1));
+    let recover_args = [
+        "recover",
+        "--into",
+        "new",
+        "--at",
+        &address_list,
+        "--accept-loss",
+        "old/data-2",
+        "old/data-3",
+    ];
+    let error = directory.expect_exit(2, &[&recover_args[..], &["old/data-1"]].concat());
+    assert!(error.contains("old/data-2 and old/data-1 each take the other"), "{error}");
+    assert_eq!(directory.count_with_prefix("new"), 0);
+    directory.expect_exit(0, &recover_args);
+
+    (2..=3).for_each(|node| cluster.start_node(node, program));
+    write("last");
+    cluster.rejoin_node(1);
+    assert_eq!(cluster.wait_for_exit(1).code(), Some(2));
+    let log = fs::read_to_string(cluster.log_path(1)).unwrap();
+    assert!(log.contains("away and repeat the command") && !log.contains("votes again"), "{log}");
+    shell("mv data-1 drill");
+    cluster.rejoin_node(1);
+    cluster.wait_for_log(1, "votes again");
+}

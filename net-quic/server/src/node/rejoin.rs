@@ -12,12 +12,12 @@ use crate::{
     operate::every_group::{Change, Progress, describe_change_error, in_each},
 };
 use anyhow::Context as _;
-use consensus_core::{DiskId, GroupId, NodeId, runtime::Runnable};
+use consensus_core::{Boot, DiskId, GroupId, NodeId, runtime::Runnable};
 use consensus_node_core::placement::PlacedVisitor;
 use net_quic::{
     Client, HostAddress, Limits,
     membership::{ChangeOptions, DiskReplacement, ReplaceError},
-    node::{IntactDisk, OfflineDirectory},
+    node::{IntactDisk, OfflineDirectory, RunningNode},
 };
 use std::{
     collections::BTreeSet,
@@ -31,6 +31,8 @@ use tokio::time::sleep;
 const PROMOTE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between attempts, some of which fail immediately.
 const PROMOTE_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How often to check whether the peers have accepted a directory that was kept.
+pub(super) const ACCEPTANCE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The rejoin of one node: [`readmit`](Self::readmit), start the node, [`promote`](Self::promote).
 ///
@@ -102,8 +104,8 @@ impl Rejoin {
         if self.intact_disk.as_ref().is_some_and(|intact_disk| replacement.is_admitted(intact_disk))
         {
             tracing::warn!(
-                "{} is intact and admitted, so `--rejoin` keeps it; to replace it anyway, stop the \
-                 node and move the directory away",
+                "{} is intact and has a member's disk ID, so `--rejoin` keeps it and waits for the \
+                 peers to accept it; to replace it anyway, stop the node and move the directory away",
                 data_dir.path().display()
             );
             return Ok(self.config.clone());
@@ -240,6 +242,37 @@ impl PlacedVisitor for Rejoin {
     fn visit<A: Runnable>(&mut self, options: A::Options) {
         self.verify::<A>(&options);
     }
+}
+
+/// Takes `pending_rejoin` and begins its promotion, unless `node` may still run on an old copy. The
+/// groups list a copy as a voter already, so its promotion would succeed.
+///
+/// # Errors
+/// A refusal if the directory's history conflicts with that of a peer.
+pub(super) fn promote_if_accepted<A: Runnable>(
+    pending_rejoin: &mut Option<Rejoin>,
+    node: &RunningNode<A>,
+) -> anyhow::Result<()> {
+    let Some(rejoin) = pending_rejoin.as_ref() else {
+        return Ok(());
+    };
+    let to_refusal = |conflict: String| {
+        refusal(format!(
+            "cannot rejoin: {conflict}. If the other nodes serve the newest data, move {} away and \
+             repeat the command",
+            rejoin.config.data.display()
+        ))
+    };
+    let is_new_disk = node.boot() == Boot(1) || !is_persistent(&rejoin.config);
+    let is_accepted = is_new_disk || node.is_directory_accepted().map_err(to_refusal)?;
+    if let Some(rejoin) = pending_rejoin.take_if(|_| is_accepted) {
+        tokio::spawn(async move {
+            if let Err(error) = rejoin.promote().await {
+                tracing::error!("cannot promote this node: {error:#}");
+            }
+        });
+    }
+    Ok(())
 }
 
 /// `[[peer]]` entries for members that the file does not list.

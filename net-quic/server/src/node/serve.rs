@@ -4,7 +4,7 @@ use super::{
     config::Config,
     data_directory::{filter_rejoin_advice, record_disk_ids},
     identity_reload::POLL_INTERVAL,
-    rejoin::Rejoin,
+    rejoin::{ACCEPTANCE_POLL_INTERVAL, Rejoin, promote_if_accepted},
     reload::{Reloader, apply_commit_delay, limit_log_memory, prefer_leaders, schedule_checksums},
     replicas::Replicas,
 };
@@ -83,14 +83,10 @@ async fn serve<R: Registry, A: Runnable>(
         settings.files = faulty_disk.clone();
     }
     let mut replicas = start_replicas(&flags.config, &config, settings).await?;
-    if let Some(operator_dir) = &flags.rejoin {
-        let rejoin = Rejoin::new(&flags.config, config.clone(), operator_dir);
-        tokio::spawn(async move {
-            if let Err(error) = rejoin.promote().await {
-                tracing::error!("cannot promote this node: {error:#}");
-            }
-        });
-    }
+    let mut pending_rejoin = flags
+        .rejoin
+        .as_ref()
+        .map(|operator_dir| Rejoin::new(&flags.config, config.clone(), operator_dir));
     if let Some(address) = config.monitor {
         replicas.monitor(address).await.map_err(refused)?;
     }
@@ -109,9 +105,17 @@ async fn serve<R: Registry, A: Runnable>(
     preference_ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut identity_ticker = interval(POLL_INTERVAL);
     identity_ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut rejoin_ticker = interval(ACCEPTANCE_POLL_INTERVAL);
     loop {
         tokio::select! {
             () = &mut terminated => break,
+            _ = rejoin_ticker.tick(), if pending_rejoin.is_some() => {
+                if let Err(error) = promote_if_accepted(&mut pending_rejoin, replicas.first()) {
+                    // The conflict may also have stopped the replicas.
+                    let _ = replicas.shutdown().await;
+                    return Err(error);
+                }
+            }
             _ = preference_ticker.tick(), if reloader.config.spreads_leaders() => {
                 prefer_leaders(&replicas.all(), &reloader.config);
             }

@@ -254,6 +254,15 @@ impl<A: Runnable> RunningNode<A> {
     pub fn readiness(&self) -> Result<(), String> {
         Observation::of_replica(&self.status_source).check_ready()
     }
+
+    /// Whether the leader or a majority has checked, since this start, that the data directory is
+    /// no old copy. Requires the feature `monitor`.
+    ///
+    /// # Errors
+    /// A sentence with the evidence, if they have not and a peer's history conflicts with this node's.
+    pub fn is_directory_accepted(&self) -> Result<bool, String> {
+        self.status_source.is_directory_accepted()
+    }
 }
 
 /// Handles one request. Rendering thousands of groups can take most of a second, so other tasks are
