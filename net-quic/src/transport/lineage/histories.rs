@@ -2,6 +2,7 @@
 //!
 //! Each node has two directories, and runs on at most one of them at a time. The checks use only
 //! what really happened: which records each directory holds, and who has seen them.
+#![allow(clippy::disallowed_types, reason = "the set of visited states is never iterated")]
 
 use super::{
     Lineage, Start,
