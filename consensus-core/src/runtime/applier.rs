@@ -122,6 +122,7 @@ impl<A: Algorithm> ServiceRunner<A> {
             self.service.set_snapshot_bytes(interval_bytes);
         }
         for report in reports {
+            self.calls.reports().budget().on_snapshot_report(&report);
             if let Some(estimate) = &mut self.snapshot_estimate {
                 estimate.on_report(&report);
             }

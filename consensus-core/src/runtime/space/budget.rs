@@ -3,7 +3,7 @@
 use crate::{
     GroupId,
     runtime::event_count::lock,
-    service::{Chunks, DiskUse},
+    service::{Chunks, DiskUse, SnapshotReport},
     storage::LogUsage,
 };
 use alloc::{
@@ -133,6 +133,8 @@ struct Measurement {
 struct Pause {
     /// The last measurement that showed a compaction at work.
     last_progress: Measurement,
+    /// Since when every snapshot has failed. Further attempts write chunks too, but make no room.
+    failing_since: Option<Instant>,
     retried_at: Instant,
     retry_delay: Duration,
 }
@@ -172,8 +174,8 @@ impl BudgetState {
             && !mem::replace(&mut self.has_warned, true)
         {
             tracing::warn!(
-                "the disk is nearly full: {} bytes are free, and this node rejects writes at {}, which \
-                 it keeps for its next snapshot or checkpoint; enlarge the volume or shrink the state",
+                "the disk is nearly full: {} bytes are free, and this node rejects writes once only the {} \
+                 bytes for its next snapshot or checkpoint are left; enlarge the volume or shrink the state",
                 room.free_bytes,
                 room.reserved_bytes
             );
@@ -184,6 +186,7 @@ impl BudgetState {
     fn stay_paused(&mut self, measurement: Measurement) -> Duration {
         let pause = self.pause.get_or_insert(Pause {
             last_progress: measurement,
+            failing_since: None,
             retried_at: measurement.taken_at,
             retry_delay: RETRY_DELAY_MIN,
         });
@@ -202,7 +205,9 @@ impl BudgetState {
             pause.retry_delay = (2 * pause.retry_delay).min(RETRY_DELAY_MAX);
             self.retry_count += 1;
         }
-        measurement.taken_at - pause.last_progress.taken_at
+        let progress_at = pause.last_progress.taken_at;
+        let stalled_since = pause.failing_since.map_or(progress_at, |since| since.min(progress_at));
+        measurement.taken_at - stalled_since
     }
 }
 
@@ -263,6 +268,19 @@ impl SpaceBudget {
         let budget = Arc::clone(self);
         let mut snapshot = UnfinishedSnapshot { budget, bytes: 0 };
         Chunks::new(chunks.inspect(move |chunk| snapshot.add(chunk.len() as u64)))
+    }
+
+    /// Notes whether a snapshot has been stored or has failed.
+    pub(in crate::runtime) fn on_snapshot_report(&self, report: &SnapshotReport) {
+        let has_failed = match report {
+            SnapshotReport::Kept(_) => false,
+            SnapshotReport::NotKept(_) => true,
+            _ => return,
+        };
+        if let Some(pause) = &mut lock(&self.state).pause {
+            pause.failing_since =
+                has_failed.then(|| pause.failing_since.unwrap_or_else(Instant::now));
+        }
     }
 
     /// Withdraws the claim of `group`.
@@ -417,6 +435,11 @@ impl Drop for UnfinishedSnapshot {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{
+        Epoch, Index,
+        contract::replicated_log::{Manifest, Membership, SnapshotId},
+    };
+    use alloc::{vec, vec::Vec};
     use bytes::Bytes;
     use tokio::time::advance;
 
@@ -520,6 +543,73 @@ mod tests {
         assert!(update(&budget, 0, 153 - 60).await.is_paused);
         budget.withdraw_claim(GroupId(0));
         assert!(budget.try_admit(1));
+    }
+
+    /// Regression: each snapshot of a full store admitted another write, until no snapshot fitted.
+    #[tokio::test(start_paused = true)]
+    async fn a_store_that_is_filled_during_snapshots_keeps_room_for_a_backup() {
+        const VOLUME_BYTES: u64 = 16_384;
+        const VALUE_BYTES: u64 = 120;
+        const SEGMENT_BYTES: u64 = 256;
+        for chunk_bytes in [VALUE_BYTES, 1_024, VOLUME_BYTES] {
+            let budget = Arc::<SpaceBudget>::default();
+            let mut log_usage =
+                LogUsage { segment_bytes: SEGMENT_BYTES, allocated: SEGMENT_BYTES, ..LOG_USAGE };
+            let mut state_bytes = 0;
+            let mut stored_bytes = 0;
+            for _ in 0..100 {
+                let snapshot_bytes = state_bytes;
+                let mut snapshot = UnfinishedSnapshot { budget: Arc::clone(&budget), bytes: 0 };
+                let mut try_write = async |written_bytes: u64| {
+                    advance(MEASUREMENT_TTL).await;
+                    let used_bytes = stored_bytes + log_usage.length();
+                    assert!(used_bytes + snapshot_bytes <= VOLUME_BYTES, "chunks of {chunk_bytes}");
+                    let claim = Claim {
+                        temporary_bytes: stored_bytes,
+                        permanent_bytes: state_bytes - stored_bytes,
+                    };
+                    let free_bytes = VOLUME_BYTES - used_bytes - written_bytes;
+                    budget.update(GroupId(0), Some(claim), log_usage, &|| Some(free_bytes));
+                    while budget.try_admit(VALUE_BYTES as usize) {
+                        state_bytes += VALUE_BYTES;
+                        log_usage.allocated += VALUE_BYTES;
+                    }
+                };
+                try_write(0).await;
+                for written_bytes in (0..snapshot_bytes).step_by(chunk_bytes as usize) {
+                    snapshot.add(chunk_bytes.min(snapshot_bytes - written_bytes));
+                    try_write(written_bytes).await;
+                }
+                stored_bytes = snapshot_bytes;
+                log_usage.deleted = snapshot_bytes;
+            }
+            assert!(budget.is_paused() && state_bytes > VOLUME_BYTES / 3, "{state_bytes} bytes");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn snapshots_that_keep_failing_do_not_hide_a_full_disk() {
+        let manifest = Manifest {
+            id: SnapshotId(1),
+            index: Index(1),
+            epoch: Epoch::ZERO,
+            members: Membership { voters: Vec::new(), outgoing: Vec::new(), learners: Vec::new() },
+            coming: Vec::new(),
+            size: 50,
+        };
+        let failure = SnapshotReport::NotKept(manifest.id);
+        let success = SnapshotReport::Kept(manifest);
+        for (later_report, is_exhausted) in [(&failure, true), (&success, false)] {
+            let budget = Arc::<SpaceBudget>::default();
+            for report in [&failure, later_report, later_report] {
+                update(&budget, 0, 90).await;
+                let mut chunks = budget.track_snapshot(Chunks::new([Bytes::from(vec![0; 50])]));
+                chunks.next();
+                update(&budget, 0, 40).await;
+                budget.on_snapshot_report(report);
+            }
+            assert_eq!(budget.is_exhausted(), is_exhausted);
+        }
     }
 
     #[tokio::test(start_paused = true)]
