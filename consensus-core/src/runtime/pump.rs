@@ -478,6 +478,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if !self.holds_requests() {
             self.batch_input_count += earlier_request_count;
             for request in self.requests.drain(..) {
+                let proposed_bytes = A::proposed_bytes(&request).unwrap_or(0);
+                self.housekeeping.space.proposals.on_proposal(proposed_bytes);
                 let received_snapshot = super::space::received_snapshot::<A>(&request);
                 self.protocol.handle(now, Input::Request(request), &mut self.effects);
                 // Raft ignores the snapshot of a deposed leader, and a Multi-Paxos leader ignores all.
@@ -499,6 +501,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if self.housekeeping.is_due(now, self.record_writer.submitted_bytes, leader) {
             self.run_housekeeping(now);
         }
+        self.housekeeping.space.proposals.on_batch_end();
         self.finish_batch(now).await;
     }
 

@@ -18,6 +18,7 @@
 mod admission;
 mod budget;
 mod estimate;
+mod proposals;
 mod rewrite;
 
 pub(super) use admission::is_served_without_space;
@@ -36,6 +37,7 @@ use crate::{
 };
 use budget::{AMPLE_HEADROOM_BYTES, Balance, Claim};
 use core::{mem, time::Duration};
+use proposals::UnappliedProposals;
 
 /// The interval of a disk's checks while writes are paused. Its groups take turns.
 const PAUSED_CHECK_INTERVAL: Duration = Duration::from_millis(5);
@@ -71,6 +73,7 @@ pub(super) struct SpaceGuard {
     rations_log_messages: bool,
     /// The bytes of records after which to check again. `None` with ample headroom.
     pub(super) check_interval_bytes: Option<u64>,
+    pub(super) proposals: UnappliedProposals,
     /// The log when the last compaction began.
     usage_at_compaction: Option<LogUsage>,
     /// The size of the checkpoints that were last requested.
@@ -189,6 +192,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let Some(log_usage) = disk.usage().filter(|_| !NodeBug::LateSnapshot.is_planted()) else {
             return;
         };
+        // Read before the growth, so that a command which is applied in between is not missed.
+        let applied_index = Index(self.counters.applied.get());
         let compaction = self
             .snapshot_reports
             .as_ref()
@@ -197,7 +202,19 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let claim = compaction.map(|compaction| {
             let (temporary_bytes, permanent_bytes) = match compaction {
                 Compaction::Snapshot { state_bytes, growth_bytes, .. } => {
-                    (state_bytes, growth_bytes)
+                    let held_bytes: usize =
+                        self.requests.iter().filter_map(A::proposed_bytes).sum();
+                    let proposals = &mut self.housekeeping.space.proposals;
+                    let unapplied_bytes = self.protocol.view().map_or(0, |log_view| {
+                        // A custom service may not report how far it has applied.
+                        let applied_index = if applied_index == Index::ZERO {
+                            log_view.commit
+                        } else {
+                            applied_index
+                        };
+                        proposals.claim(applied_index, log_view.last, held_bytes as u64)
+                    });
+                    (state_bytes, growth_bytes + unapplied_bytes)
                 }
                 Compaction::Checkpoint { state_bytes, .. } => {
                     let bytes = live_bytes(&self.protocol).max(state_bytes);
