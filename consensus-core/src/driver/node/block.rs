@@ -6,10 +6,11 @@
 //!
 //! Release 0.1.3 wrote neither the magic number nor the checksum.
 
-use super::{NodeError, checksum::xxh64};
+use super::NodeError;
 use crate::{DecodeError, Decoder, DiskId, Field, Lsn};
 use alloc::vec::Vec;
 use bytes::{Buf as _, Bytes};
+use twox_hash::XxHash64;
 
 /// Not a valid start of a block of 0.1.3, even with a flipped bit: no letter is near an item kind.
 const MAGIC: &[u8] = b"NOV2";
@@ -26,7 +27,8 @@ pub(super) const SNAPSHOT_END_KIND: u8 = 5;
 #[inline]
 fn checksum(disk: DiskId, block_number: u64, bytes: &[u8]) -> [u8; 8] {
     let disk_bits = disk.0 as u64 ^ (disk.0 >> 64) as u64;
-    xxh64(disk_bits.rotate_left(32) ^ block_number, bytes).to_le_bytes()
+    // The write-ahead log's CRC-32C is fast only with CPU instructions whose detection needs `std`.
+    XxHash64::oneshot(disk_bits.rotate_left(32) ^ block_number, bytes).to_le_bytes()
 }
 
 #[inline]

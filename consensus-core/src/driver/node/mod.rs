@@ -7,7 +7,6 @@
 mod adapter;
 mod block;
 mod checkpoints;
-mod checksum;
 mod conformance;
 mod download;
 mod error;
