@@ -57,8 +57,12 @@ impl Raft {
     /// successor has to catch up.
     fn end_log_with_small_entry(&mut self, effects: &mut Effects<Self>) -> Option<Index> {
         if !self.is_small(self.log.last()) {
-            let may_grow = matches!(&self.role, Role::Leader(leader) if leader.transfer.is_none() && !leader.is_leaving);
-            if !may_grow {
+            let Role::Leader(leader) = &self.role else {
+                return None;
+            };
+            if leader.is_leaving
+                || leader.transfer.as_ref().is_some_and(|transfer| transfer.is_target_notified)
+            {
                 return None;
             }
             let position = Place { kind: EntryKind::Noop, ..self.log.next_place(self.epoch()) };

@@ -1,5 +1,6 @@
 //! Leadership transfer [Ongaro14 §3.10]: the leader catches the target up and asks it to campaign.
-//! If the target is not elected within an election timeout, the leader resumes.
+//! If the target is not elected within an election timeout after the open proposals have committed,
+//! the leader resumes.
 
 use crate::{
     message::Message,
@@ -17,7 +18,9 @@ pub(crate) struct LeadershipTransfer {
     pub(crate) token: Option<Token>,
     target: NodeId,
     /// The target has been asked to campaign.
-    is_target_notified: bool,
+    pub(crate) is_target_notified: bool,
+    /// Proposals were still open at the last timeout.
+    was_draining: bool,
 }
 
 /// The responsive voter with the highest match index.
@@ -52,8 +55,12 @@ impl Raft {
         let Some(target) = target.map(|progress| progress.peer) else {
             return self.reject_request(Some(token), Reason::Impossible, effects);
         };
-        leader.transfer =
-            Some(LeadershipTransfer { token: Some(token), target, is_target_notified: false });
+        leader.transfer = Some(LeadershipTransfer {
+            token: Some(token),
+            target,
+            is_target_notified: false,
+            was_draining: false,
+        });
         let min_election_timeout = *self.config.election_timeout.start();
         effects.set_timer(Timer::Transfer, min_election_timeout..=min_election_timeout);
     }
@@ -99,7 +106,26 @@ impl Raft {
         }
     }
 
+    /// Whether the transfer gets another timeout. Draining a full link can take any time, and new
+    /// proposals would only wait behind the open ones.
+    fn extend_transfer(&mut self) -> bool {
+        let Role::Leader(leader) = &mut self.role else {
+            return false;
+        };
+        let Some(transfer) = leader.transfer.as_mut().filter(|transfer| transfer.token.is_some())
+        else {
+            return false;
+        };
+        let is_draining = self.commit < self.log.last()
+            && leader.progress.iter().any(|p| p.peer == transfer.target && p.keeps_up());
+        core::mem::replace(&mut transfer.was_draining, is_draining) || is_draining
+    }
+
     pub(crate) fn on_transfer_timeout(&mut self, effects: &mut Effects<Self>) {
+        if self.extend_transfer() {
+            let min_election_timeout = *self.config.election_timeout.start();
+            return effects.set_timer(Timer::Transfer, min_election_timeout..=min_election_timeout);
+        }
         if let Role::Leader(leader) = &mut self.role
             && let Some(transfer) = leader.transfer.take()
             && transfer.token.is_some()

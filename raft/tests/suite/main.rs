@@ -27,4 +27,5 @@ mod snapshots_sent;
 mod step_down;
 mod story;
 mod tables;
+mod transfer;
 mod wake_ups;
