@@ -21,7 +21,7 @@ const RULES: [&str; 4] =
 fn check_seeds(run: fn(u64, &Settings) -> Outcome) {
     let seeds = std::env::var("PROGRESS_SEEDS").unwrap_or_else(|_| "0..100".into());
     let (first_seed, end) = seeds.split_once("..").expect("PROGRESS_SEEDS is FIRST..END");
-    for seed in first_seed.parse().unwrap()..end.parse().unwrap() {
+    for seed in first_seed.parse().expect("a seed")..end.parse().expect("a seed") {
         let outcome = run(seed, &Settings::default());
         assert_eq!(outcome.violation, None, "seed {seed}: {}", outcome.drawn);
         assert!(RULES.iter().all(|rule| outcome.checks[rule] > 0), "seed {seed}");
@@ -29,11 +29,11 @@ fn check_seeds(run: fn(u64, &Settings) -> Outcome) {
 }
 
 fn one_group<A: Runnable>(seed: u64, settings: &Settings) -> Outcome {
-    simulate_under_pressure::<A>(seed, settings, None, &|_| {}).unwrap()
+    simulate_under_pressure::<A>(seed, settings, None, &|_| {}).expect("it has opted in")
 }
 
 fn three_groups<A: Runnable>(seed: u64, settings: &Settings) -> Outcome {
-    simulate_under_pressure::<A>(seed, settings, Some(3), &|_| {}).unwrap()
+    simulate_under_pressure::<A>(seed, settings, Some(3), &|_| {}).expect("it has opted in")
 }
 
 macro_rules! progress_tests {

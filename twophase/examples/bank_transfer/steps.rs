@@ -4,7 +4,7 @@ use bytes::Bytes;
 use consensus_core::{
     Protocol, Time,
     contract::atomic_commit::{Event, Outcome, Request, Transaction, Vote},
-    service::{Call, CallId, Outbox, Service, external::Resource},
+    service::{Call, Outbox, Service, external::Resource},
 };
 use core::task::Waker;
 use std::{env, fs::File, io, path::PathBuf, process::Command};
