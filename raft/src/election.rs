@@ -166,6 +166,7 @@ impl Raft {
     /// Becomes a follower in `term`, whose leader is not known yet.
     pub(crate) fn become_follower(&mut self, term: u64, effects: &mut Effects<Self>) {
         if term > self.term {
+            self.wake_quiesced_followers(effects);
             self.enter_term(term, None, effects);
             self.leader = None;
         }

@@ -238,6 +238,21 @@ impl Raft {
         }
     }
 
+    /// A leader that learns of a higher term wakes the followers that may be quiesced. One that its
+    /// successor cannot reach would otherwise rely on this node until its next [`CHECK`].
+    pub(crate) fn wake_quiesced_followers(&self, effects: &mut Effects<Self>) {
+        let (Role::Leader(leader), Some(_)) = (&self.role, self.quiesce_after_heartbeats) else {
+            return;
+        };
+        let may_be_quiesced =
+            |p: &&Progress| !p.is_responsive() || p.accepted_quiesce_round >= p.acked_round.max(1);
+        let round = leader.reads.next_round();
+        for progress in leader.progress.iter().filter(may_be_quiesced) {
+            let heartbeat = Message::Heartbeat { term: self.term, commit: self.commit, round };
+            effects.send_early(progress.peer, heartbeat, Early::Authority(self.term_record_lsn()));
+        }
+    }
+
     /// Restarts a quiesced leader's timers. Returns whether it was quiesced.
     fn wake_leader(&mut self, effects: &mut Effects<Self>) -> bool {
         let Role::Leader(leader) = &mut self.role else {

@@ -61,3 +61,9 @@ progress_tests! {
     a_replicated_coordinator_makes_progress: one_group::<OverRaft>,
     shards_make_progress: one_group::<OverShards>,
 }
+
+/// In this seed, the successor of the follower's leader cannot reach the follower.
+#[test]
+fn a_quiesced_follower_catches_up_after_a_transfer_that_it_missed() {
+    assert_eq!(three_groups::<Raft>(2066, &Settings::default()).violation, None);
+}
