@@ -320,6 +320,7 @@ pub(crate) fn build_plans(
         round_plans.extend(variants.iter().map(|variant| template.for_variant(variant)));
         templates.push(template);
     }
+    let baselines = if flags.no_baselines { &[] } else { baselines };
     // Of all swept settings, only the payload and the number of clients matter to a baseline.
     let max_clients = flags.clients.iter().copied().max().unwrap_or(1);
     for payload in &flags.payload {

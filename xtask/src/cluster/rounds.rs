@@ -10,7 +10,7 @@ const ROUND_COUNT: u32 = 5;
 const ROUND_WARMUP: Duration = Duration::from_millis(250);
 const ROUND_DURATION: Duration = Duration::from_millis(1_500);
 /// Any other flag may need longer runs: a fault has its time, and a slow link few operations.
-const NEUTRAL_FLAGS: [&str; 4] = ["--algorithm", "--json", "--out", "--seed"];
+const NEUTRAL_FLAGS: [&str; 5] = ["--algorithm", "--json", "--no-baselines", "--out", "--seed"];
 
 /// Whether a command line asks for the default measurement.
 pub(super) fn is_default(command: &str) -> bool {

@@ -325,4 +325,13 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn short_help_of_cluster_has_one_line_for_each_flag_under_a_heading() {
+        let mut command = ClusterFlags::augment_args(clap::Command::new("cluster")).term_width(100);
+        assert!(command.get_arguments().all(|flag| flag.get_help_heading().is_some()));
+        let text = command.render_help().to_string();
+        let mut flag_lines = text.lines().filter(|line| line.starts_with(' '));
+        assert!(flag_lines.all(|line| line.trim_start().starts_with('-')), "{text}");
+    }
 }

@@ -114,6 +114,9 @@ impl FaultInjector {
         nodes: &Nodes,
         preferred_node: Option<NodeId>,
     ) -> anyhow::Result<Vec<NodeId>> {
+        if self.schedule.targets_all_disks(fault_index) {
+            return Ok(nodes.running_nodes());
+        }
         let spec = &self.schedule.faults[fault_index];
         let targets = self.resolve_targets(&spec.fault, nodes, preferred_node).await;
         targets.with_context(|| format!("--fault '{spec}'"))
@@ -136,7 +139,7 @@ impl FaultInjector {
             Edge::Inject => self.inject(event.fault_index, &spec, now, targets, nodes).await,
             Edge::Heal => self.heal(event.fault_index, &spec, nodes).await,
         };
-        result.with_context(|| format!("--fault '{spec}'"))
+        result.with_context(|| self.schedule.flag(event.fault_index))
     }
 
     /// Whether `now`, the time since measurement began, is after its end.
@@ -147,8 +150,8 @@ impl FaultInjector {
     /// Records that a fault had no effect.
     pub(super) fn record_missed(&mut self, fault_index: usize, reason: &str) {
         self.add_note(fault_index, &format!("it was never injected: {reason}"));
-        let spec = &self.schedule.faults[fault_index];
-        let description = format!("--fault '{spec}' was never injected: {reason}");
+        let flag = self.schedule.flag(fault_index);
+        let description = format!("{flag} was never injected: {reason}");
         self.missed_faults.push(description);
     }
 
@@ -210,7 +213,7 @@ impl FaultInjector {
 
     /// Adds a text to the report of a fault.
     pub(super) fn add_note(&mut self, fault_index: usize, description: &str) {
-        crate::output::eshowln!("--fault '{}': {description}", self.schedule.faults[fault_index]);
+        crate::output::eshowln!("{}: {description}", self.schedule.flag(fault_index));
         let Some(report) = self.reports.get_mut(&fault_index) else {
             return;
         };
@@ -263,7 +266,7 @@ impl FaultInjector {
         let is_late = self.is_after_measurement(now);
         let targets = if is_late { Vec::new() } else { targets };
         self.active_targets.insert(fault_index, targets.clone());
-        let mut report = spec_report(spec, now);
+        let mut report = self.schedule.report(fault_index, now);
         if let [node] = targets[..] {
             report.node = Some(node.0);
         }

@@ -10,6 +10,10 @@ use consensus_core::{
 };
 use std::time::Duration;
 
+/// The released [`Target`] cannot name all nodes, so such a fault is parsed with a stand-in.
+const ALL_DISKS: &str = "slowdisk:all";
+const ALL_DISKS_STAND_IN: &str = "slowdisk:majority";
+
 /// A fault begins or ends.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Edge {
@@ -44,6 +48,8 @@ pub(crate) struct Schedule {
     pub(crate) faults: Vec<FaultSpec>,
     /// In chronological order.
     pub(crate) events: Vec<FaultEvent>,
+    /// The indexes of the faults that were given as [`ALL_DISKS`].
+    all_disk_faults: Vec<usize>,
 }
 
 impl Schedule {
@@ -60,7 +66,14 @@ impl Schedule {
         let mut schedule = Self::default();
         let mut known_node_count = node_count;
         for (fault_index, text) in fault_texts.iter().enumerate() {
-            let spec: FaultSpec = text.parse().map_err(|error| parse_error(text, &error))?;
+            let parsed = match text.trim().to_lowercase().strip_prefix(ALL_DISKS) {
+                Some(rest) if rest.is_empty() || rest.starts_with(['x', '×', '@']) => {
+                    schedule.all_disk_faults.push(fault_index);
+                    format!("{ALL_DISKS_STAND_IN}{rest}").parse()
+                }
+                _ => text.parse(),
+            };
+            let spec: FaultSpec = parsed.map_err(|error| parse_error(text, &error))?;
             if let Fault::Add(Target::Node(NodeId(new_node))) = spec.fault {
                 if new_node != known_node_count + 1 {
                     return Err(refusal(format!(
@@ -93,8 +106,31 @@ impl Schedule {
 
     /// Reports of all faults, for a run of which nothing else is known.
     pub(crate) fn reports(&self) -> Vec<FaultReport> {
-        let faults = self.faults.iter();
-        faults.map(|spec| spec_report(spec, start_offset(spec.when))).collect()
+        let faults = self.faults.iter().enumerate();
+        faults.map(|(index, spec)| self.report(index, start_offset(spec.when))).collect()
+    }
+
+    /// The report of a fault that begins at `now`, without its effects.
+    pub(super) fn report(&self, fault_index: usize, now: Duration) -> FaultReport {
+        let mut report = spec_report(&self.faults[fault_index], now);
+        if self.targets_all_disks(fault_index) {
+            report.target = "all".to_owned();
+        }
+        report
+    }
+
+    pub(super) fn targets_all_disks(&self, fault_index: usize) -> bool {
+        self.all_disk_faults.contains(&fault_index)
+    }
+
+    /// Names a fault in a message: `--fault 'kill:2@1s'`.
+    pub(super) fn flag(&self, fault_index: usize) -> String {
+        let flag = format!("--fault '{}'", self.faults[fault_index]);
+        if self.targets_all_disks(fault_index) {
+            flag.replace(ALL_DISKS_STAND_IN, ALL_DISKS)
+        } else {
+            flag
+        }
     }
 
     /// The first fault of one of these families.
@@ -292,5 +328,14 @@ mod tests {
     fn single_node_has_no_follower() {
         let error = Schedule::new(&["kill:follower@1s".to_owned()], 1, Duration::from_secs(8));
         assert!(error.is_err());
+    }
+
+    #[test]
+    fn all_disks_are_slowed_by_one_fault() {
+        let schedule = schedule(&["slowdisk:majority", "slowdisk:allx10ms@1s"]).unwrap();
+        let targets: Vec<_> = schedule.reports().into_iter().map(|fault| fault.target).collect();
+        assert_eq!(targets, ["majority", "all"]);
+        assert_eq!(schedule.flag(1), "--fault 'slowdisk:all×10ms@1s'");
+        assert!(!rejection(&["slowdisk:allx10"]).contains("majority"));
     }
 }
