@@ -3,8 +3,9 @@
 //! *Response time* is measured from an operation's intended start, so that a system that stalls its
 //! clients cannot hide that (the coordinated omission of \[Tene15\]). *Service time*, measured from
 //! when it was actually sent, is reported too. A run's operations are those whose intended start is
-//! within the measurement window. The run waits for all of them, and an operation without a
-//! response counts as taking the timeout. Times are durations since the start of the run, including
+//! within the measurement window, and those that span the whole window. The run waits for all of
+//! them, and an operation without a result counts with the time for which its client waited.
+//! Times are durations since the start of the run, including
 //! the warm-up, so virtual time works as well as a clock.
 
 pub(crate) mod breakdown;
@@ -35,6 +36,13 @@ impl Window {
 
     pub(crate) fn contains(&self, time: Duration) -> bool {
         time >= self.warmup && time < self.end()
+    }
+
+    /// Whether an operation belongs to the run. A client that waits from the warm-up until after
+    /// the window starts nothing within it, and would otherwise be in no figure.
+    pub(crate) fn includes(&self, intended: Duration, ended: Duration) -> bool {
+        let end = self.end();
+        intended < end && (intended >= self.warmup || ended >= end)
     }
 
     fn clamp(&self, time: Duration) -> Duration {
@@ -100,7 +108,7 @@ pub struct Recorder {
     /// ended, this is the integral of the number of operations in flight, as the issuing side
     /// counts them.
     in_flight_ns: i128,
-    /// The same integral from the recorded samples alone.
+    /// The sum of the response times of the run's operations, with any outcome.
     occupied_ns: u128,
 }
 
@@ -156,7 +164,7 @@ impl Counts {
 #[derive(Clone, PartialEq, Debug)]
 #[doc(alias = "Measurements")]
 pub struct Measured {
-    /// Counts of the operations whose intended start is within the measurement window.
+    /// Counts of the operations whose intended start is within the measurement window, or that span it.
     pub counts: Counts,
     /// Operations that started but never ended, in the whole run. A nonzero value is a bug in the
     /// load generator.
@@ -166,9 +174,9 @@ pub struct Measured {
     /// Operations per second that ended with any outcome within the window.
     pub completions_ops: f64,
     /// Response time of completed operations, and of those that timed out or have an unknown
-    /// outcome. The latter count as at least the timeout.
+    /// outcome. The latter count with the time until their client gave up.
     pub latency: Latency,
-    /// Service time of the same operations.
+    /// Service time of the same operations, except those that timed out before they were sent.
     pub service: Latency,
     /// Response time of the reads among them.
     pub reads: Option<Latency>,
@@ -184,9 +192,8 @@ pub struct Measured {
     pub timeline: Vec<TimelinePoint>,
     /// Mean number of operations in flight, as the issuing side counted them.
     pub in_flight: f64,
-    /// The completion rate times the mean response time, from the recorded operations. An operation
-    /// that straddles an edge of the window counts only with the part inside. By Little's law this
-    /// equals [`in_flight`](Self::in_flight).
+    /// The rate of the [counted](Self::counts) operations times their mean response time. By Little's
+    /// law this is about [`in_flight`](Self::in_flight), if they represent the measured time.
     pub rate_times_latency: f64,
 }
 
@@ -238,13 +245,11 @@ impl Recorder {
 
     /// Records an operation that completed or was abandoned.
     pub fn record(&mut self, sample: &Sample) {
-        let (begin, end) = (self.window.clamp(sample.intended), self.window.clamp(sample.ended));
+        let end = self.window.clamp(sample.ended);
         self.counts.answered += 1;
         self.in_flight_ns -= (self.window.measured - end).as_nanos() as i128;
-        self.occupied_ns += end.saturating_sub(begin).as_nanos();
-        let is_abandoned = self.was_abandoned(sample);
-        let counts_in_latency = is_abandoned || sample.outcome == Outcome::Done;
-        let (response_time, service_time) = self.response_and_service_time(sample, is_abandoned);
+        let counts_in_latency = self.counts_in_latency(sample);
+        let response_time = sample.ended.saturating_sub(sample.intended);
         if self.window.contains(sample.ended) {
             self.ended_in_window.add(sample.outcome);
             let second = &mut self.second_buckets[end.as_secs() as usize];
@@ -253,11 +258,16 @@ impl Recorder {
                 second.response_times.record(response_time);
             }
         }
-        if self.window.contains(sample.intended) {
+        if self.window.includes(sample.intended, sample.ended) {
+            self.occupied_ns += response_time.as_nanos();
             self.counts.add(sample.outcome);
             if counts_in_latency {
                 self.response_times.record(response_time);
-                self.service_times.record(service_time);
+                let expired_unsent = sample.outcome == Outcome::Timeout
+                    && sample.started.saturating_sub(sample.intended) >= self.window.timeout;
+                if !expired_unsent {
+                    self.service_times.record(sample.ended.saturating_sub(sample.started));
+                }
                 match sample.kind {
                     Kind::Read => self.read_times.record(response_time),
                     Kind::Write => self.write_times.record(response_time),
@@ -268,35 +278,18 @@ impl Recorder {
 
     /// The response time with which a sample counts in the run's latency; none if it does not count.
     pub(crate) fn counted_response_time(&self, sample: &Sample) -> Option<Duration> {
-        let is_abandoned = self.was_abandoned(sample);
-        let counts_in_latency = is_abandoned || sample.outcome == Outcome::Done;
-        (counts_in_latency && self.window.contains(sample.intended))
-            .then(|| self.response_and_service_time(sample, is_abandoned).0)
+        (self.counts_in_latency(sample) && self.window.includes(sample.intended, sample.ended))
+            .then(|| sample.ended.saturating_sub(sample.intended))
     }
 
-    /// Whether a client waited in vain. An operation that was rejected until its timeout is no
-    /// faster than one that got no response.
-    fn was_abandoned(&self, sample: &Sample) -> bool {
+    /// A quick rejection must not improve the latency, but an operation that was rejected until its
+    /// timeout is no faster than one that got no response.
+    fn counts_in_latency(&self, sample: &Sample) -> bool {
         match sample.outcome {
-            Outcome::Timeout | Outcome::Unknown => true,
+            Outcome::Done | Outcome::Timeout | Outcome::Unknown => true,
             Outcome::Failed => sample.ended.saturating_sub(sample.intended) >= self.window.timeout,
-            Outcome::Done | Outcome::Aborted => false,
+            Outcome::Aborted => false,
         }
-    }
-
-    /// Response and service time; at least the timeout for an operation that was given up.
-    fn response_and_service_time(
-        &self,
-        sample: &Sample,
-        is_abandoned: bool,
-    ) -> (Duration, Duration) {
-        let response_time = sample.ended.saturating_sub(sample.intended);
-        let service_time = sample.ended.saturating_sub(sample.started);
-        if is_abandoned {
-            let timeout = self.window.timeout;
-            return (response_time.max(timeout), service_time.max(timeout));
-        }
-        (response_time, service_time)
     }
 
     /// Merges another worker's recorder of the same run into this one.

@@ -12,8 +12,6 @@ use crate::{
     report::model::{CheckReport, Defect, DefectKind, Run, Verdict},
 };
 
-/// Relative tolerance for Little's law.
-const LITTLES_LAW_TOLERANCE: f64 = 0.05;
 /// Relative tolerance for the rate of an open loop.
 const RATE_TOLERANCE: f64 = 0.02;
 /// The fraction of its operations that an open loop may give up.
@@ -69,10 +67,12 @@ impl Run {
         self.defect = None;
         self.verdict = Verdict {
             valid: true,
-            reasons: oversubscription_warning(evidence).into_iter().collect(),
+            reasons: oversubscription_warning(evidence)
+                .into_iter()
+                .chain(littles_law_warning(evidence))
+                .collect(),
         };
         let defects = [
-            check_littles_law(evidence).map(|reason| (DefectKind::Measurement, reason)),
             check_rate(evidence).map(|reason| (DefectKind::MissedRate, reason)),
             check_lost_operations(evidence).map(|reason| (DefectKind::Measurement, reason)),
             check_client_starvation(evidence).map(|reason| (DefectKind::Starved, reason)),
@@ -141,16 +141,17 @@ impl Verdict {
     }
 }
 
-/// [Little61]: the number of operations in flight is the rate times the latency. This holds for any system over a long enough time, so a violation means that the measurement is wrong.
-fn check_littles_law(evidence: &RunEvidence) -> Option<String> {
-    let (in_flight, rate_times_latency) = (evidence.in_flight, evidence.rate_times_latency);
+/// \[Little61\]: the number of operations in flight is the rate times the latency. If operations
+/// take equally long, the edges of the window remove less than half of that product. A larger
+/// deficit is time that clients spent in no counted operation. The throughput is still right.
+fn littles_law_warning(evidence: &RunEvidence) -> Option<String> {
+    let RunEvidence { in_flight, rate_times_latency, .. } = *evidence;
     // `NaN` does not pass.
-    let is_within_tolerance = (in_flight - rate_times_latency).abs()
-        <= LITTLES_LAW_TOLERANCE * in_flight.max(rate_times_latency);
-    (!is_within_tolerance).then(|| {
+    let is_accounted_for = rate_times_latency >= in_flight / 2.0;
+    (!is_accounted_for).then(|| {
         format!(
-            "little's law: {in_flight:.2} operations in flight, but rate times latency is {rate_times_latency:.2}; the load \
-             generator did not keep up, or operations are missing from the record"
+            "little's law: the latencies account for {rate_times_latency:.2} of {in_flight:.2} operations in flight; \
+             the other clients waited since the warm-up, so use a longer --duration"
         )
     })
 }
@@ -239,12 +240,12 @@ mod tests {
     }
 
     #[test]
-    fn run_that_violates_littles_law_is_invalid() {
-        for wrong_product in [60.0, 68.0, 0.0, f64::NAN] {
-            let evidence = RunEvidence { rate_times_latency: wrong_product, ..valid_evidence() };
+    fn latencies_that_omit_most_of_the_waiting_get_a_warning() {
+        for rate_times_latency in [31.0, 0.0, f64::NAN] {
+            let verdict = verdict_of(&RunEvidence { rate_times_latency, ..valid_evidence() });
             assert!(
-                only_invalid_reason(&evidence).starts_with("little's law: 64.00"),
-                "{wrong_product}"
+                verdict.valid && verdict.reasons[0].starts_with("little's law: "),
+                "{verdict:?}"
             );
         }
     }

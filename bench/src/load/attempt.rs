@@ -97,6 +97,9 @@ impl<C: Caller> Load<C> {
             None => outcome == Outcome::Aborted,
         };
         client.age += u64::from(outcome != Outcome::Aborted && !has_conflicted);
+        if outcome == Outcome::Aborted && !has_conflicted {
+            self.records.record_interruption(client.number, intended_start, ended_at);
+        }
         // A lock conflict is not an outage: the group is serving another transfer.
         if !self.outages.is_empty() && !has_conflicted {
             let traffic = Traffic { site: self.groups.site_of(client.number), kind: request.kind };
@@ -159,7 +162,9 @@ impl<C: Caller> Load<C> {
             }
             abort_count += 1;
             self.records.record_retry(client.number, self.now());
-            let pause = client.backoff.retry_delay(abort_count, self.caller.options().round_trip);
+            let round_trip = self.caller.options().round_trip;
+            let pause =
+                client.backoff.retry_delay(abort_count, round_trip, deadline - intended_start);
             sleep(pause.min(deadline.saturating_sub(self.now()))).await;
             if self.now() >= deadline {
                 // An abort would not count in the latency, which would hide that this client starved.

@@ -28,12 +28,18 @@ impl Backoff {
     }
 
     /// The pause after the transaction's abort number `abort_count`: up to 2^`abort_count` round trips.
-    pub(super) fn retry_delay(&mut self, abort_count: u32, round_trip: Duration) -> Duration {
+    /// It takes at most half of the transaction's `timeout`, which is fewer round trips on long links.
+    pub(super) fn retry_delay(
+        &mut self,
+        abort_count: u32,
+        round_trip: Duration,
+        timeout: Duration,
+    ) -> Duration {
         // Slow disks or busy nodes hold locks for longer than the links suggest. A commit takes up to
         // two round trips; an abort says nothing, because a local participant rejects immediately.
         let base_delay = round_trip.max(self.fastest_commit.unwrap_or_default() / 2);
         let max_delay = base_delay.max(MIN_BASE_DELAY) * (1 << abort_count.min(DOUBLINGS_MAX));
-        max_delay.mul_f64(self.rng.random())
+        max_delay.min(timeout / 2).mul_f64(self.rng.random())
     }
 }
 
@@ -211,5 +217,13 @@ mod tests {
         assert!(commit_count == 0 && abort_count > 100, "{commit_count}, {abort_count}");
         let (commit_count, ..) = contend::<twophase::TwoPhase>(options(), true).await;
         assert!(commit_count >= 250, "{commit_count}");
+    }
+
+    #[test]
+    fn the_longest_pause_fits_the_timeout_on_long_links() {
+        let mut backoff = super::Backoff::new(rand_pcg::Pcg64::new(1, 1));
+        let timeout = Duration::from_secs(3);
+        let pauses = (1..100).map(|aborts| backoff.retry_delay(aborts, 20 * ROUND_TRIP, timeout));
+        assert!((timeout / 3..=timeout / 2).contains(&pauses.max().unwrap()));
     }
 }

@@ -12,6 +12,7 @@ const WRITE_TAG: u8 = 1;
 const READ_TAG: u8 = 2;
 const EMPTY_READ_TAG: u8 = 3;
 const RETRIED_TAG: u8 = 4;
+const INTERRUPTED_TAG: u8 = 5;
 const OUTCOMES: [Outcome; 5] =
     [Outcome::Done, Outcome::Failed, Outcome::Aborted, Outcome::Timeout, Outcome::Unknown];
 
@@ -22,6 +23,8 @@ pub(super) enum Event {
     Late { intended: Duration, lateness: Duration },
     /// An attempt was aborted, and its operation continues.
     Retried { at: Duration },
+    /// An operation was aborted without a conflict. Its `Ended` follows.
+    Interrupted { intended: Duration, ended: Duration },
     /// An operation ended. `is_empty`: it was a read that found no value.
     Ended { sample: Sample, is_empty: bool },
 }
@@ -33,6 +36,9 @@ pub(super) fn write(journal: &mut Vec<u8>, client: u32, event: Event) {
             (LATE_TAG, [intended, lateness, Duration::ZERO], Outcome::Done)
         }
         Event::Retried { at } => (RETRIED_TAG, [at; 3], Outcome::Aborted),
+        Event::Interrupted { intended, ended } => {
+            (INTERRUPTED_TAG, [intended, intended, ended], Outcome::Aborted)
+        }
         Event::Ended { sample, is_empty } => {
             let tag = match sample.kind {
                 Kind::Write => WRITE_TAG,
@@ -66,6 +72,9 @@ pub(super) fn read(journal: &[u8]) -> impl Iterator<Item = Option<(u32, Event)>>
                 return Some((client, Event::Late { intended, lateness: started_at }));
             }
             RETRIED_TAG => return Some((client, Event::Retried { at: ended_at })),
+            INTERRUPTED_TAG => {
+                return Some((client, Event::Interrupted { intended, ended: ended_at }));
+            }
             WRITE_TAG => Kind::Write,
             READ_TAG | EMPTY_READ_TAG => Kind::Read,
             _ => return None,
@@ -97,6 +106,7 @@ mod tests {
                 records.issue(client, intended);
                 records.late(client, intended, ms(1));
                 records.record_retry(client, intended);
+                records.record_interruption(client, intended, intended);
                 let kind = [Kind::Read, Kind::Write][client as usize % 2];
                 let begun_operation =
                     Begun { client, intended, started: intended + ms(1), kind, operation: None };
@@ -109,6 +119,7 @@ mod tests {
         assert!(new_records().replay(&journal, 9).is_err());
         let [local_figures, replayed_figures] = [local_records, replayed_records].map(|records| {
             let records = records.close();
+            assert_eq!(records.interrupted(), 8);
             (records.recorder().measured(), records.breakdown().fairness(10), records.retries())
         });
         assert!(local_figures.0.counts.done > 0 && local_figures.2 == 8);

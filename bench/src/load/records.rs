@@ -56,6 +56,7 @@ pub struct ClientRecords {
     /// Measured reads that returned no value.
     empty_read_count: u64,
     retries: u64,
+    interrupted: u64,
     history: Option<Vec<Entry>>,
     /// The history of transactions on shards.
     transactions: Option<Vec<serializable::Entry>>,
@@ -71,6 +72,7 @@ impl ClientRecords {
             transfers: Transfers::default(),
             empty_read_count: 0,
             retries: 0,
+            interrupted: 0,
             history: record_history.then(Vec::new),
             transactions: record_history.then(Vec::new),
             journal: None,
@@ -101,6 +103,11 @@ impl ClientRecords {
     /// Attempts that were aborted within the measured time without ending their operation.
     pub const fn retries(&self) -> u64 {
         self.retries
+    }
+
+    /// The run's aborted operations that lost no conflict, for example because a vote timed out.
+    pub const fn interrupted(&self) -> u64 {
+        self.interrupted
     }
 
     /// The history, if it was recorded.
@@ -157,6 +164,10 @@ impl ClientRecords {
                 self.retries += u64::from(self.recorder.window().contains(at));
                 return;
             }
+            Event::Interrupted { intended, ended } => {
+                self.interrupted += u64::from(self.recorder.window().includes(intended, ended));
+                return;
+            }
             Event::Ended { sample, is_empty } => (sample, is_empty),
         };
         self.recorder.record(&sample);
@@ -165,9 +176,7 @@ impl ClientRecords {
         let (done, uncertain) = execution_counts(sample.outcome);
         self.transfers.done += done;
         self.transfers.open += uncertain;
-        let window = self.recorder.window();
-        let is_measured = sample.intended >= window.warmup && sample.intended < window.end();
-        self.empty_read_count += u64::from(is_measured && is_empty);
+        self.empty_read_count += u64::from(is_empty && response_time.is_some());
     }
 
     /// Records for the checker: the operation, its start and end, and its outcome.
@@ -273,6 +282,11 @@ impl RecordShards {
     /// Records an aborted attempt of an operation that continues.
     pub(super) fn record_retry(&self, client: u32, aborted_at: Duration) {
         self.shard(client).record(client, Event::Retried { at: aborted_at });
+    }
+
+    /// Records that an operation was aborted without a conflict.
+    pub(super) fn record_interruption(&self, client: u32, intended: Duration, ended: Duration) {
+        self.shard(client).record(client, Event::Interrupted { intended, ended });
     }
 
     /// Records the end of an operation. `result` is its response, if it completed.
@@ -385,6 +399,7 @@ impl RecordShards {
             }
             merged_records.empty_read_count += records.empty_read_count;
             merged_records.retries += records.retries;
+            merged_records.interrupted += records.interrupted;
             if let (Some(merged_entries), Some(shard_entries)) =
                 (&mut merged_records.history, records.history)
             {

@@ -119,6 +119,12 @@ impl Breakdown {
         (sum > 0.0).then(|| sum * sum / (f64::from(client_count) * sum_of_squares))
     }
 
+    /// The number of clients that completed an operation within the measured time.
+    #[must_use]
+    pub fn served_clients(&self) -> u32 {
+        self.completed_by_client.iter().map(|count| u32::from(*count > 0)).sum()
+    }
+
     /// Fills in the latencies of the sites.
     #[doc(alias = "fill_site_latencies")]
     pub fn fill(&self, sites: &mut [Site]) {

@@ -35,13 +35,11 @@ fn response_time_counts_from_the_intended_start() {
 }
 
 #[test]
-fn operation_without_a_response_counts_as_the_timeout() {
+fn operation_without_a_result_counts_with_its_real_duration() {
     for outcome in [Outcome::Timeout, Outcome::Unknown] {
-        // An unknown outcome can arrive early, but a broken connection must not improve the
-        // latency.
-        let measured = measure_one(sample(2_000, 2_000, 2_001, outcome));
+        let measured = measure_one(sample(2_000, 2_100, 2_250, outcome));
         assert_eq!(measured.counts.timeouts, 1);
-        assert_eq!(measured.latency.p50, 500_000);
+        assert_eq!((measured.latency.max, measured.service.max), (250_000, 150_000));
         assert_eq!(measured.throughput_ops, 0.0);
     }
 }
@@ -147,4 +145,24 @@ fn lateness_counts_only_within_the_window() {
     recorder.late(ms(500), ms(90));
     recorder.late(ms(2_000), ms(3));
     assert_eq!(recorder.measured().late.map(|late| late.max), Some(3_000));
+}
+
+#[test]
+fn operation_that_was_never_sent_has_no_service_time() {
+    let measured = measure_one(sample(2_000, 2_500, 2_501, Outcome::Timeout));
+    assert_eq!((measured.latency.max, measured.service), (501_000, Latency::default()));
+}
+
+#[test]
+fn operation_that_spans_the_window_is_counted() {
+    for outcome in [Outcome::Done, Outcome::Failed, Outcome::Timeout] {
+        let measured = measure_one(sample(500, 500, 5_500, outcome));
+        assert_eq!((measured.counts.completed(), measured.latency.max), (1, 5_000_000));
+    }
+}
+
+#[test]
+fn littles_law_reveals_a_wait_that_no_latency_contains() {
+    let measured = measure_one(sample(500, 500, 4_000, Outcome::Done));
+    assert_eq!((measured.in_flight, measured.rate_times_latency), (0.75, 0.0));
 }

@@ -148,7 +148,7 @@ impl RunGroup<'_> {
         self.median(Run::abort_share) >= ABORT_WARNING_SHARE
     }
 
-    /// Whether the percentile for this share of the operations is a timeout, and so only a lower bound.
+    /// Whether so many operations ended without a result that this percentile is only a lower bound.
     fn is_timeout(&self, quantile: f64) -> bool {
         let timeout_share =
             |run: &Run| run.timeouts as f64 / (run.operations + run.timeouts) as f64;

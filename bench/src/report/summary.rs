@@ -123,7 +123,10 @@ pub(super) fn percentile_footnotes(groups: &[RunGroup<'_>]) -> Vec<&'static str>
     });
     let notes = [
         (has_many_aborts, "*: only of the transactions that committed; many were aborted"),
-        (has_lower_bound, "≥: clients gave up at their timeout, so the true latency is longer"),
+        (
+            has_lower_bound,
+            "≥: some operations ended without a result, so the true latency is longer",
+        ),
     ];
     notes.into_iter().filter(|note| note.0).map(|note| note.1).collect()
 }

@@ -12,6 +12,10 @@ pub(super) struct Contention {
     pub(super) completed: u64,
     /// Lost ballots and aborted attempts; none if a node did not report its count.
     pub(super) retries: Option<u64>,
+    /// The aborted attempts among these that lost no conflict.
+    pub(super) interrupted: u64,
+    /// Attempts that their clients gave up.
+    pub(super) timeouts: u64,
     /// The longest time in which no operation completed.
     pub(super) longest_stall: Duration,
 }
@@ -28,13 +32,17 @@ impl Contention {
     /// Retries alone are not a livelock: with one hot key most transactions abort while another
     /// commits. Nor is a stall alone: nodes may be waiting for a slow disk. A livelock needs both,
     /// with a stall of at least half the clients' `timeout` or half of `measured_time`.
+    ///
+    /// Only conflicts count, and they must end more attempts than timeouts do: if a timeout is too
+    /// short, nothing completes either, and a few of the many attempts collide by chance.
     pub(super) fn describe_livelock(
         &self,
         measured_time: Duration,
         timeout: Duration,
     ) -> Option<String> {
-        let retries = self.retries?;
-        let has_many_retries = retries >= LIVELOCK_RETRIES * self.completed.max(1);
+        let retries = self.retries?.saturating_sub(self.interrupted);
+        let has_many_retries = retries >= LIVELOCK_RETRIES * self.completed.max(1)
+            && retries > self.interrupted + self.timeouts;
         let is_stalled = self.longest_stall >= measured_time.min(timeout) / 2;
         (has_many_retries && is_stalled).then(|| {
             format!(
@@ -54,8 +62,13 @@ mod tests {
     #[test]
     fn a_livelock_needs_both_retries_and_a_stall() {
         let is_livelock = |completed, retries, stall_ms| {
-            let contention =
-                Contention { completed, retries, longest_stall: Duration::from_millis(stall_ms) };
+            let contention = Contention {
+                completed,
+                retries,
+                interrupted: 0,
+                timeouts: 0,
+                longest_stall: Duration::from_millis(stall_ms),
+            };
             let second = Duration::from_secs(1);
             contention.describe_livelock(3 * second, second).is_some()
         };
@@ -65,5 +78,22 @@ mod tests {
         assert!(!is_livelock(500, Some(100), 800), "a slow disk");
         assert!(!is_livelock(0, Some(0), 3_000), "a cluster that is down");
         assert!(!is_livelock(0, None, 3_000), "retries are unknown");
+    }
+
+    #[test]
+    fn a_livelock_needs_conflicts_and_not_timeouts() {
+        let second = Duration::from_secs(1);
+        for (interrupted, timeouts, is_livelock) in
+            [(0, 20, true), (900, 0, false), (0, 5_000, false)]
+        {
+            let contention = Contention {
+                completed: 0,
+                retries: Some(900),
+                interrupted,
+                timeouts,
+                longest_stall: second,
+            };
+            assert_eq!(contention.describe_livelock(second, second).is_some(), is_livelock);
+        }
     }
 }

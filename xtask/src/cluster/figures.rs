@@ -109,6 +109,8 @@ pub(super) fn build_run_report(
             // A log has no ballots for single operations; its elections are reported separately.
             _ => Some(counts.aborted + records.retries()),
         },
+        interrupted: records.interrupted(),
+        timeouts: timed_out_attempts(plan, observations.contract, counts.timeouts),
         longest_stall: records.breakdown().longest_stall(),
     };
     let livelock = contention.describe_livelock(plan.window.measured, plan.window.timeout);
@@ -200,7 +202,12 @@ pub(super) fn build_run_report(
         progress.step_ms = Breakdown::STEP.as_millis() as u32;
         progress.operations = records.breakdown().progress().to_vec();
     }
-    let client_warning = too_few_clients_warning(&run);
+    let client_warning = match plan.rate {
+        Some(_) => {
+            too_few_clients_warning(&run).or_else(|| expired_in_queue_warning(&run, &counts))
+        }
+        None => unserved_clients_warning(&run, records.breakdown()),
+    };
     run.verdict.reasons.extend(client_warning);
     run.add_caveats(plan.workload.read_ratio);
     run
@@ -217,6 +224,41 @@ pub(super) fn too_few_clients_warning(run: &model::Run) -> Option<String> {
     (is_served && needed_clients >= QUEUEING_UTILIZATION * f64::from(run.clients)).then(|| {
         format!("clients: this rate needs about {needed_clients:.0} operations in flight, and --clients allows {}; raise it", run.clients)
     })
+}
+
+/// A warning if an overloaded open loop spent its timeouts in the queue for a client. The timeouts
+/// cut the service times short, so the number of clients that the rate needs is unknown.
+fn expired_in_queue_warning(run: &model::Run, counts: &Counts) -> Option<String> {
+    let queue_us = run.latency_us.mean - run.service_us.mean;
+    (run.faults.is_empty() && overloaded(counts).is_some() && queue_us > run.service_us.mean).then(|| {
+        format!(
+            "clients: operations waited longer for one of the {} clients than for the nodes; raise --clients to find out whether the nodes are the limit",
+            run.clients
+        )
+    })
+}
+
+/// A warning if clients of a closed loop starved. Each adds only one long operation to the many
+/// short ones of the others, so percentiles may not show them.
+fn unserved_clients_warning(run: &model::Run, breakdown: &Breakdown) -> Option<String> {
+    let unserved_count = run.clients.saturating_sub(breakdown.served_clients());
+    (unserved_count > 0 && run.operations > 0 && !run.livelocked).then(|| {
+        format!(
+            "unserved: {unserved_count} of {} clients completed no operation in the measured time",
+            run.clients
+        )
+    })
+}
+
+/// The number of attempts that ended with `timeouts` operations. A Paxos node runs one ballot for
+/// each key at a time, however many clients wait for that key.
+fn timed_out_attempts(plan: &Plan, contract: Contract, timeouts: u64) -> u64 {
+    if contract != Contract::Register {
+        return timeouts;
+    }
+    let client_count = u64::from(plan.client_count);
+    let concurrent_ballots = client_count.min(plan.workload.keys * u64::from(plan.node_count));
+    timeouts * concurrent_ballots / client_count
 }
 
 fn add_predictions(plan: &Plan, sites: &mut [model::Site]) {
@@ -468,5 +510,23 @@ mod tests {
             ("kill", "leader", 3.0)
         );
         assert_eq!((run.payload, run.clients, run.nodes), (64, 64, 3));
+    }
+
+    #[test]
+    fn starved_clients_are_in_the_latency_and_in_a_warning() {
+        let plan = plan("--warmup 1 --duration 1 --clients 6 --timeout 30s");
+        let served = (0..200).map(|number| (10 * number, Outcome::Done, 10));
+        let run = run_of(&plan, served.chain([(0, Outcome::Done, 2_500); 5]), 0);
+        assert_eq!(run.latency_us.p99, 2_500_000);
+        assert!(run.verdict.reasons.concat().contains("unserved: 5 of 6 clients"));
+    }
+
+    #[test]
+    fn timeouts_are_blamed_on_the_clients_only_if_operations_queued_for_them() {
+        let mut run = overloaded_run(&plan("--rate 1000 --warmup 0 --duration 1"), 0);
+        assert!(!run.verdict.reasons.concat().contains("--clients"));
+        run.service_us.mean = 5_000.0;
+        let counts = Counts { timeouts: 1_000, ..Counts::default() };
+        assert!(expired_in_queue_warning(&run, &counts).unwrap().contains("--clients"));
     }
 }

@@ -59,13 +59,13 @@ pub struct Run {
     pub split: Split,
     /// Length of the measurement window in seconds.
     pub seconds: f64,
-    /// Successful operations whose intended start is within the window.
+    /// Successful operations whose intended start is within the window, or that span it.
     pub operations: u64,
     /// Of the operations intended in that time, those that were rejected or failed.
     pub failed: u64,
     /// Those that were rolled back by a lock policy or a no vote, and not retried.
     pub aborted: u64,
-    /// Those with an unknown outcome; the histogram counts them at the timeout.
+    /// Those with an unknown outcome; the histogram has the time until their client gave up.
     pub timeouts: u64,
     /// Successful operations per second that completed within the window.
     #[serde(deserialize_with = "missing::number")]

@@ -386,6 +386,9 @@ async fn transfers_that_are_aborted_because_a_node_is_silent_do_not_end_an_outag
         let client_tasks = start(&load, clients).expect("it can be run");
         client_tasks.join_all().await;
         assert_eq!(load.outages.away(0).is_some(), ends_outage, "{reason}");
+        let records = Arc::into_inner(load).expect("every client has ended").records.close();
+        assert_eq!(records.interrupted(), records.recorder().measured().counts.aborted);
+        assert_eq!(records.interrupted() == 0, ends_outage, "{reason}");
     }
 }
 
