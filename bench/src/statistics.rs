@@ -1,9 +1,9 @@
 //! Medians with confidence intervals.
 //!
-//! Repeated runs are few and not normally distributed, so medians are compared and their uncertainty is
-//! estimated by resampling: the percentile bootstrap of \[Efron79\]. With fewer than about six runs it claims
-//! more certainty than it has, so every interval is shown with the number of runs. Ranks and regressions
-//! are therefore decided with Student's t distribution instead.
+//! Repeated runs are few and not normally distributed, so the interval of a median comes from order
+//! statistics, which assume no distribution. Ratios use the percentile bootstrap of \[Efron79\],
+//! which claims too much certainty for few samples. Ranks and regressions are therefore decided
+//! with Student's t distribution instead.
 
 pub(crate) mod student;
 
@@ -56,18 +56,36 @@ fn median_in_place(samples: &mut [f64]) -> Option<f64> {
     })
 }
 
-/// The median of `samples` with an interval of the given `confidence`, such as 0.95. None without samples.
+/// The median of `samples` with an interval of at least the given `confidence`, such as 0.95. None
+/// without samples. If they are too few for that confidence (under six for 0.95), the interval is
+/// their range. The seed has no effect.
 ///
 /// # Panics
 /// When `confidence` does not lie between 0 and 1.
 #[must_use]
-pub fn estimate(samples: &[f64], confidence: f64, seed: u64) -> Option<Estimate> {
-    let value = median(samples)?;
-    let mut resampler = Resampler::new(seed);
-    let interval = (samples.len() > 1).then(|| {
-        percentile_interval(|| resampler.draw_statistic(median_in_place, samples), confidence)
+pub fn estimate(samples: &[f64], confidence: f64, _seed: u64) -> Option<Estimate> {
+    let mut sorted = samples.to_vec();
+    let value = median_in_place(&mut sorted)?;
+    let interval = (sorted.len() > 1).then(|| {
+        let excluded = excluded_per_side(sorted.len(), confidence);
+        (sorted[excluded], sorted[sorted.len() - 1 - excluded])
     });
     Some(Estimate { value, interval })
+}
+
+/// How many of the lowest and of the highest samples an interval of the median may exclude. It
+/// misses if no more than that many fall on one side of the median, which is a binomial tail.
+fn excluded_per_side(sample_count: usize, confidence: f64) -> usize {
+    assert!(confidence > 0.0 && confidence < 1.0, "confidence {confidence}");
+    // A logarithm, because 2⁻ⁿ underflows for many samples.
+    let mut log_probability = -(sample_count as f64);
+    let mut tail = log_probability.exp2();
+    let allowed_counts = (1..sample_count / 2).take_while(|count| {
+        log_probability += ((sample_count + 1 - count) as f64 / *count as f64).log2();
+        tail += log_probability.exp2();
+        2.0 * tail <= 1.0 - confidence
+    });
+    allowed_counts.count()
 }
 
 /// The median of `samples` divided by that of `base`, with an interval of the given `confidence`. The two
@@ -213,8 +231,18 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seed_gives_the_same_estimate() {
-        let samples = [1.0, 5.0, 2.0, 8.0];
-        assert_eq!(estimate(&samples, 0.95, 9), estimate(&samples, 0.95, 9));
+    fn the_interval_of_a_median_is_the_narrowest_with_its_coverage() {
+        for count in 6..=14_u32 {
+            // Each bit says on which side of the true median a sample falls.
+            let coverage = |excluded: u32| {
+                let covered = (0..1_u32 << count)
+                    .filter(|sides| (excluded + 1..count - excluded).contains(&sides.count_ones()));
+                covered.count() as f64 / f64::from(1_u32 << count)
+            };
+            let samples: Vec<_> = (0..count).map(f64::from).collect();
+            let (low, high) = estimate(&samples, 0.95, 0).unwrap().interval.unwrap();
+            assert_eq!(low + high, f64::from(count - 1));
+            assert!(coverage(low as u32) >= 0.95 && coverage(low as u32 + 1) < 0.95, "{count}");
+        }
     }
 }

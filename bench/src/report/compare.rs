@@ -7,7 +7,7 @@ mod searched;
 pub use crate::compat::compare::{Comparison, Difference};
 
 use super::{
-    group::{RunGroup, groups, is_repetition},
+    group::{RunGroup, differ_only_in_round_trips, groups, is_repetition},
     labels::describe_setting,
     layout::Layout,
     model::{Report, Run},
@@ -386,6 +386,9 @@ fn table_row(change: &Change) -> Vec<String> {
 
 /// Why a run of the first report has no counterpart among the groups of the second.
 fn unmatched_reason(run: &Run, second_groups: &[RunGroup<'_>]) -> String {
+    if second_groups.iter().any(|group| differ_only_in_round_trips(run, group.first())) {
+        return "the round-trip times between the regions differ".to_owned();
+    }
     let differs_in_load =
         |other: &&Run| is_repetition(&Run { load: other.load.clone(), ..run.clone() }, other);
     match second_groups.iter().map(RunGroup::first).find(differs_in_load) {

@@ -1,6 +1,5 @@
 //! The sentences that open a report. Each is computed from the runs.
 
-mod costs;
 mod leaders;
 #[cfg(test)]
 mod tests;
@@ -17,9 +16,12 @@ use super::{
     sweep::{Panel, Sweep},
 };
 
+/// This many more retries per operation are worth mentioning.
+const MANY_RETRIES: f64 = 0.5;
+
 impl Report {
     /// Summarizes the runs in a few sentences: which algorithm leads, by how much, whether that
-    /// exceeds the noise, which measured cost explains it, and which figures need care.
+    /// exceeds the noise, and which figures need care.
     #[must_use]
     pub fn conclusions(&self) -> Vec<String> {
         from_groups(self, &groups(self))
@@ -47,11 +49,7 @@ pub(super) fn from_groups(report: &Report, groups: &[RunGroup<'_>]) -> Vec<Strin
             cohort_sentences.extend(outage_sentences(&ranked_groups));
         }
         if is_lowest || is_highest {
-            cohort_sentences.push(leaders::sentence(
-                &ranked_groups,
-                &report.environment,
-                is_highest,
-            ));
+            cohort_sentences.push(leaders::sentence(&ranked_groups));
         }
         if is_highest {
             cohort_sentences.extend(match first_group.first().regions.is_empty() {
@@ -225,7 +223,17 @@ fn search_sentences(report: &Report) -> Vec<String> {
     Family::ALL.into_iter().filter_map(family_sentence).collect()
 }
 
-/// One sentence for each fault, with the shortest outage first.
+/// Whether the clients of a run lost nothing to a fault. Even then its measured outage lasts while
+/// one operation ends and the next completes.
+fn is_uninterrupted(run: &Run, fault_index: usize) -> bool {
+    let fault = &run.faults[fault_index];
+    run.operations == run.attempts()
+        && fault.in_doubt.is_none_or(|in_doubt| in_doubt.transactions == 0)
+        && fault.effective_outage_ms() * 1e3 <= 2.0 * run.service_us.p50 as f64
+}
+
+/// One sentence for each fault that interrupted service, with the shortest outage first, and one
+/// for all other faults.
 fn outage_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> {
     let fault_sentence = |fault_index: usize| {
         let outages = ranked_groups.iter().map(|group| (group, group.outages()[fault_index]));
@@ -256,15 +264,33 @@ fn outage_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> {
         };
         let in_doubt_note = super::outages::in_doubt_sentence(ranked_groups, fault_index);
         let fault = &ranked_groups[0].first().faults[fault_index];
+        // A slow disk lengthens the gaps between operations without stopping anything.
+        let effect = if fault.kind == "slowdisk" { "a longest gap" } else { "an outage" };
         Some(format!(
-            "After {} {}, clients saw an outage of {}.{noise_note}{in_doubt_note}",
+            "After {} {}, clients saw {effect} of {}.{noise_note}{in_doubt_note}",
             fault.kind,
             fault.target,
             join_with_and(&texts.collect::<Vec<_>>())
         ))
     };
-    let fault_indexes = 0..ranked_groups[0].first().faults.len();
-    fault_indexes.filter_map(fault_sentence).collect()
+    let faults = &ranked_groups[0].first().faults;
+    let mut sentences = Vec::new();
+    let mut harmless_faults = Vec::new();
+    for (fault_index, fault) in faults.iter().enumerate() {
+        let mut runs = ranked_groups.iter().flat_map(|group| &group.runs);
+        if runs.all(|run| is_uninterrupted(run, fault_index)) {
+            harmless_faults.push(format!("{} {}", fault.kind, fault.target));
+        } else {
+            sentences.extend(fault_sentence(fault_index));
+        }
+    }
+    if !harmless_faults.is_empty() {
+        sentences.push(format!(
+            "After {}, no operation failed, and service continued within twice the median latency.",
+            join_with_and(&harmless_faults)
+        ));
+    }
+    sentences
 }
 
 /// The median latencies of a load with reads, the lowest first.
@@ -352,7 +378,7 @@ fn trend_sentence(sweep: &Sweep<'_>, panel: &Panel<'_>) -> Option<String> {
             (leaders::ranking_figure(low_group), leaders::ranking_figure(high_group));
         let retries = [low_group, high_group]
             .map(|group| group.optional_median(|run| run.per_operation.retries));
-        let retries_note = match retries[1] - retries[0] >= costs::MANY_RETRIES {
+        let retries_note = match retries[1] - retries[0] >= MANY_RETRIES {
             true => format!(", with {} retries per operation", decimals(retries[1], 1)),
             false => String::new(),
         };

@@ -339,6 +339,20 @@ pub(super) fn is_repetition(a: &Run, b: &Run) -> bool {
 
 /// Whether two runs did the same work under the same conditions.
 fn is_comparable(a: &Run, b: &Run) -> bool {
+    have_same_settings(a, b) && !round_trips_differ(a, b)
+}
+
+/// Whether the file of regions was edited between two runs with the same settings.
+pub(super) fn differ_only_in_round_trips(a: &Run, b: &Run) -> bool {
+    round_trips_differ(a, b) && have_same_settings(a, b)
+}
+
+/// Reports of older releases record only the name of the file.
+fn round_trips_differ(a: &Run, b: &Run) -> bool {
+    a.round_trips_us.iter().zip(&b.round_trips_us).any(|(a, b)| a != b)
+}
+
+fn have_same_settings(a: &Run, b: &Run) -> bool {
     let key = |run: &Run| {
         (
             (

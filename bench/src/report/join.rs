@@ -7,7 +7,7 @@
 use super::{
     command::flags_of,
     environment::UNKNOWN,
-    group::is_repetition,
+    group::{differ_only_in_round_trips, is_repetition},
     model::{Report, Run},
 };
 
@@ -82,6 +82,11 @@ impl Report {
             && our_run.load.version != their_run.load.version
         {
             differences.extend(our_run.load.differences(&their_run.load));
+        }
+        let has_other_round_trips =
+            |run: &Run| self.runs.iter().any(|existing| differ_only_in_round_trips(existing, run));
+        if other.runs.iter().any(has_other_round_trips) {
+            differences.push("round-trip times between the regions".to_owned());
         }
         let differences = differences.join(", ");
         if !(allow_mixed || differences.is_empty()) {
@@ -339,5 +344,18 @@ mod tests {
         }];
         let join_result = report(64).join(search_report, 2, true);
         assert_eq!(join_result, Err(JoinError::Search));
+    }
+
+    #[test]
+    fn runs_with_other_round_trips_are_neither_joined_nor_compared() {
+        let [mut near, far] = [10_000, 100_000].map(|round_trip_us| {
+            let mut report = report(64);
+            report.runs.truncate(1);
+            report.runs[0].round_trips_us = vec![vec![0, round_trip_us]];
+            report
+        });
+        let diff = crate::report::compare::Diff::between(&near, &far);
+        assert!(diff.is_empty() && diff.render().contains("round-trip times"));
+        assert!(near.join(far, 2, false).unwrap_err().to_string().contains("round-trip times"));
     }
 }

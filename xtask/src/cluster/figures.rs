@@ -336,6 +336,10 @@ fn settings_only_run(plan: &Plan, contract: Contract) -> model::Run {
     run.faults = with_planned_times(plan, plan.faults.reports());
     run.options.clone_from(&plan.options);
     run.regions = plan.links.region_names().to_vec();
+    for region in 0..plan.links.regions().map_or(0, |regions| regions.names().len()) {
+        let round_trip_us = |node| plan.links.round_trip(region, node).as_micros() as u64;
+        run.round_trips_us.push((0..plan.links.node_count()).map(round_trip_us).collect());
+    }
     run.swept.clone_from(&plan.swept_settings);
     for (index, planned_site) in plan.sites.iter().enumerate() {
         let mut site = model::Site::default();

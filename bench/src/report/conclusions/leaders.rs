@@ -1,9 +1,7 @@
 //! Which algorithm leads among those that did the same work, and whether that exceeds the noise.
 
-use super::costs;
 use crate::report::{
     group::{MIN_REPETITIONS, RunGroup, THROUGHPUT_SCATTER},
-    model::Environment,
     number::{format_factor, format_rate, join_with_and, micros, percent},
     search::SearchResult,
 };
@@ -41,12 +39,8 @@ fn ratio(faster: &RunGroup<'_>, slower: &RunGroup<'_>) -> Option<f64> {
     ratio.is_normal().then_some(ratio)
 }
 
-/// `ranked_groups` has at least one group, the best first. `with_explanation`: whether to name the cause as well.
-pub(super) fn sentence(
-    ranked_groups: &[&RunGroup<'_>],
-    environment: &Environment,
-    with_explanation: bool,
-) -> String {
+/// `ranked_groups` has at least one group, the best first.
+pub(super) fn sentence(ranked_groups: &[&RunGroup<'_>]) -> String {
     let best_group = ranked_groups[0];
     if ranked_groups.iter().all(|group| group.goodput() == 0.0) {
         let names: Vec<_> = ranked_groups.iter().map(|group| group.first().title()).collect();
@@ -92,10 +86,6 @@ pub(super) fn sentence(
         " {subject} beats {}, which exceeds {noise_phrase}.",
         join_with_and(&margins)
     ));
-    if with_explanation {
-        text.push(' ');
-        text.push_str(&costs::explanation(winner, slowest.unwrap_or(runner_up), environment));
-    }
     text
 }
 

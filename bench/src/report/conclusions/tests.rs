@@ -5,7 +5,7 @@ use crate::report::{
     chart::Style,
     compare::Diff,
     csv,
-    model::{Latency, Report, Run, Setting, Site},
+    model::{FaultReport, Latency, Report, Run, Setting, Site},
     study::{Experiment, Study},
 };
 
@@ -54,14 +54,12 @@ fn row(report: &Report, algorithm: &str) -> String {
 }
 
 #[test]
-fn every_output_opens_with_the_leader_its_margin_and_the_cause() {
+fn every_output_opens_with_the_leader_and_its_margin_and_guesses_no_cause() {
     let mut paxos_run = run("paxos", 5_000.0);
     (paxos_run.per_operation.cpu_us, paxos_run.per_operation.messages) = (220.0, 10.0);
     let report = report([paxos_run, run("raft", 20_000.0)]);
     let expected_conclusion = "raft (20 000 operations/s, p50 5.00 ms) leads. It beats paxos (5 000 operations/s, \
-                    p50 5.00 ms) by a factor of 4.0, which exceeds the usual noise of single runs. \
-                    The likely cause: paxos \
-                    uses 220 µs of CPU time against 55 µs, with 10.00 messages against 4.25 per operation.";
+                    p50 5.00 ms) by a factor of 4.0, which exceeds the usual noise of single runs.";
     assert_eq!(report.conclusions(), [expected_conclusion]);
     let text = report.to_text();
     assert!(text.starts_with("- raft (20 000 operations/s"), "{text}");
@@ -74,33 +72,19 @@ fn every_output_opens_with_the_leader_its_margin_and_the_cause() {
 }
 
 #[test]
-fn a_difference_that_no_cost_explains_gets_no_cause() {
-    let report = report([run("paxos", 5_000.0), run("raft", 20_000.0)]);
-    assert_concludes(&report, &["No measured cost explains the difference."]);
-}
-
-#[test]
-fn a_cost_is_the_cause_only_if_it_accounts_for_the_size_of_the_gap() {
-    let assert_change_concludes = |change: fn(&mut Run), phrase| {
-        let runs = [modified_run(run("paxos", 10_000.0), change), run("raft", 140_000.0)];
-        assert_concludes(&report(runs), &[phrase]);
-    };
-    assert_change_concludes(
-        |run| run.per_operation.retries = Some(0.9),
-        "not identified; per operation, paxos needs 0.90 retries",
-    );
-    assert_change_concludes(
-        |run| run.per_operation.retries = Some(12.0),
-        "cause: paxos retries 12.00 times",
-    );
-    assert_change_concludes(|run| run.per_operation.cpu_us = 110.0, "not identified");
-    assert_change_concludes(|run| run.per_operation.messages = 100.0, "not identified");
-    assert_change_concludes(|run| run.stages_us.network = 80_000.0, "No measured cost");
-    assert_change_concludes(|run| run.stages_us.sync = 900.0, "No measured cost");
-    assert_change_concludes(
-        |run| run.stages_us.sync = 80_000.0,
-        "cause: paxos waits 80.00 ms for the disk",
-    );
+fn an_ordinary_gap_between_operations_is_no_outage() {
+    for (kind, outage_ms, timeouts, phrase) in [
+        ("slowdisk", 6.0, 0, "service continued"),
+        ("kill", 6.0, 0, "service continued"),
+        ("kill", 6.0, 1, "an outage of 6 ms"),
+        ("kill", 300.0, 0, "an outage of 300 ms"),
+        ("slowdisk", 300.0, 0, "a longest gap of 300 ms"),
+    ] {
+        let fault =
+            FaultReport { kind: kind.into(), outage_ms: Some(outage_ms), ..FaultReport::default() };
+        let run = Run { faults: vec![fault], timeouts, ..run("raft", 1_000.0) };
+        assert_concludes(&report([run]), &[phrase]);
+    }
 }
 
 #[test]

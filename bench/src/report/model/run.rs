@@ -122,6 +122,10 @@ pub struct Run {
     /// The region of each node, starting with node 1. Empty if the nodes have no regions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub regions: Vec<String>,
+    /// The emulated round-trip times in microseconds: a row for each region, those of the nodes
+    /// first, with a column for each node. Empty without regions, and up to release 0.1.3.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub round_trips_us: Vec<Vec<u64>>,
     /// The best region for the leader. None without regions, or without a leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub best_leader: Option<BestLeader>,
@@ -208,6 +212,7 @@ impl Default for Run {
             floor: None,
             options: BTreeMap::new(),
             regions: Vec::new(),
+            round_trips_us: Vec::new(),
             best_leader: None,
             sites: Vec::new(),
             swept: Vec::new(),
