@@ -1,4 +1,4 @@
-//! `cargo xtask compare`: two report directories side by side.
+//! `cargo xtask compare`: two reports or studies side by side.
 
 use crate::{
     exit_status::{DONE, FAILED, refusal, refused},
@@ -7,29 +7,77 @@ use crate::{
 use bench::report::{
     compare::Diff,
     flags_of,
-    model::{Report, Run},
+    model::{Report, Run, SCHEMA},
 };
-use std::collections::BTreeSet;
+use serde::Deserialize;
+use std::{collections::BTreeSet, fs, path::Path};
+
+/// The parts of `study.json` that are compared.
+#[derive(Deserialize)]
+struct Study {
+    schema: u32,
+    #[serde(rename = "studies")]
+    sections: Vec<Section>,
+}
+
+#[derive(Deserialize)]
+struct Section {
+    name: String,
+    report: Report,
+}
+
+impl Study {
+    /// Reads a study's directory or JSON file. None if `path` is something else.
+    fn read(path: &Path) -> anyhow::Result<Option<Self>> {
+        let is_study_directory =
+            path.join("study.json").exists() && !path.join("report.json").exists();
+        let file = if is_study_directory { path.join("study.json") } else { path.to_owned() };
+        // A pipe can be read only once, and is left to the reader of reports.
+        if !file.is_file() {
+            return Ok(None);
+        }
+        let parse = || -> anyhow::Result<serde_json::Value> {
+            Ok(serde_json::from_str(&consensus_core::text::read(&fs::read(&file)?)?)?)
+        };
+        let json = parse();
+        if !is_study_directory && !json.as_ref().is_ok_and(|json| json.get("studies").is_some()) {
+            return Ok(None);
+        }
+        let study = json.and_then(|json| {
+            let study: Self = serde_json::from_value(json)?;
+            anyhow::ensure!(
+                study.schema == SCHEMA,
+                "it has schema {}, this program reads {SCHEMA}",
+                study.schema
+            );
+            Ok(Some(study))
+        });
+        study.map_err(|error| refusal(format!("cannot read the study {}: {error}", file.display())))
+    }
+
+    fn report(&self, name: &str) -> Option<&Report> {
+        self.sections.iter().find(|section| section.name == name).map(|section| &section.report)
+    }
+}
 
 /// Runs `compare`.
 pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
+    match (Study::read(&flags.first_directory)?, Study::read(&flags.second_directory)?) {
+        (Some(first), Some(second)) => return compare_studies(&first, &second, flags),
+        (None, None) => {}
+        (first, _) => {
+            let other =
+                if first.is_some() { &flags.second_directory } else { &flags.first_directory };
+            return Err(refusal(format!(
+                "{} is not a study; name two studies, or the directory of one section, such as STUDY/latency",
+                other.display()
+            )));
+        }
+    }
     let first_report = Report::read(&flags.first_directory).map_err(refused)?;
     let second_report = Report::read(&flags.second_directory).map_err(refused)?;
-    let comparison = Diff::between(&first_report, &second_report);
-    crate::output::show!("{}", comparison.render());
-    let regions = [&first_report, &second_report].map(Report::region_lines);
-    crate::output::show!("{}", regions[0]);
-    if regions[1] != regions[0] {
-        crate::output::show!("{}", regions[1]);
-    }
-    warn_about_differences(&first_report, &second_report);
-    let invalidated_runs = match flags.regression_percent_max {
-        Some(_) => Diff::invalidated(&first_report, &second_report),
-        None => Vec::new(),
-    };
-    // A run that has become invalid also leaves nothing to compare, but that is a result.
-    if comparison.is_empty() && invalidated_runs.is_empty() {
-        return Err(refusal(format!(
+    compare_reports(&first_report, &second_report, 1, flags).ok_or_else(|| {
+        refusal(format!(
             "nothing was compared: the reports have no valid run of the same algorithm under the same conditions \
              in common; {} has {}, {} has {}; `cargo xtask report A B --into DIR` shows runs with different \
              settings in one report",
@@ -37,10 +85,67 @@ pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
             summarize_runs(&first_report),
             flags.second_directory.display(),
             summarize_runs(&second_report)
-        )));
+        ))
+    })
+}
+
+/// Compares the sections of the same name. A section without a counterpart fails like a missing row.
+fn compare_studies(first: &Study, second: &Study, flags: &CompareFlags) -> anyhow::Result<u8> {
+    let mut statuses = Vec::new();
+    let mut unmatched_names = Vec::new();
+    for Section { name, report } in &first.sections {
+        crate::output::show!("== {name} ==\n");
+        match second
+            .report(name)
+            .and_then(|other| compare_reports(report, other, first.sections.len(), flags))
+        {
+            Some(status) => statuses.push(status),
+            None => {
+                crate::output::show!("not compared: the second study has no comparable run\n");
+                unmatched_names.push(name.as_str());
+            }
+        }
+    }
+    for section in second.sections.iter().filter(|section| first.report(&section.name).is_none()) {
+        crate::output::show!("== {} ==\nnot compared: only in the second\n", section.name);
+    }
+    if statuses.is_empty() {
+        return Err(refusal(
+            "nothing was compared: the studies have no valid run in common; run both with the same flags",
+        ));
+    }
+    if flags.regression_percent_max.is_some() && !unmatched_names.is_empty() {
+        crate::output::eshowln!("FAILED {}: not compared", unmatched_names.join(", "));
+        return Ok(FAILED);
+    }
+    Ok(if statuses.contains(&FAILED) { FAILED } else { DONE })
+}
+
+/// Prints the comparison and returns the exit status. None if nothing could be compared.
+fn compare_reports(
+    first_report: &Report,
+    second_report: &Report,
+    section_count: usize,
+    flags: &CompareFlags,
+) -> Option<u8> {
+    let comparison = Diff::between_sections(first_report, second_report, section_count);
+    crate::output::show!("{}", comparison.render());
+    let regions = [first_report, second_report].map(Report::region_lines);
+    crate::output::show!("{}", regions[0]);
+    if regions[1] != regions[0] {
+        crate::output::show!("{}", regions[1]);
+    }
+    warn_about_differences(first_report, second_report);
+    let invalidated_runs = match flags.regression_percent_max {
+        Some(_) => Diff::invalidated(first_report, second_report),
+        None => Vec::new(),
+    };
+    // A run that has become invalid also leaves nothing to compare, but that is a result.
+    if comparison.is_empty() && invalidated_runs.is_empty() {
+        return None;
     }
     let Some(tolerance_percent) = flags.regression_percent_max else {
-        return Ok(DONE);
+        return Some(DONE);
     };
     let mut status = DONE;
     for description in invalidated_runs {
@@ -61,7 +166,7 @@ pub(crate) fn run(flags: &CompareFlags) -> anyhow::Result<u8> {
             "not resolved: {unresolved_count} of the figures appear over {tolerance_percent} % worse, which may be noise; a higher --repeat can decide"
         );
     }
-    Ok(status)
+    Some(status)
 }
 
 /// Warns about differences in flags and environment that the comparison does not account for, and
@@ -90,7 +195,7 @@ fn warn_about_differences(first_report: &Report, second_report: &Report) {
 }
 
 /// Flags that do not affect the measurements.
-const IGNORED_FLAGS: [&str; 4] = ["--out", "--seed", "--json", "--history"];
+const IGNORED_FLAGS: [&str; 5] = ["--no-baselines", "--out", "--seed", "--json", "--history"];
 
 /// The flags that only one of two commands has, or that have other values there.
 fn different_flags<'a>(first: &'a str, second: &'a str) -> BTreeSet<&'a str> {
@@ -135,5 +240,43 @@ mod tests {
         let joined = "cargo xtask cluster --payload 64\ncargo xtask cluster --payload 1KiB";
         let other = "cargo xtask cluster --payload 1KiB\ncargo xtask cluster --payload 64";
         assert_eq!(different_flags(joined, other), BTreeSet::new());
+    }
+
+    #[test]
+    fn studies_are_compared_section_by_section() {
+        use bench::report::study::{Experiment, Study};
+        let directory = tempfile::tempdir().unwrap();
+        let sample = include_str!("../../bench/testdata/report.json");
+        for (name, sections) in [
+            ("old", &[("latency", 100.0), ("size", 900.0)][..]),
+            ("same", &[("size", 900.0), ("latency", 100.0)]),
+            ("slow", &[("latency", 100.0), ("size", 300.0)]),
+            ("part", &[("size", 900.0)]),
+            ("other", &[("regions", 900.0)]),
+        ] {
+            let mut experiments = Vec::new();
+            for (section, throughput_ops) in sections {
+                let mut report: Report = serde_json::from_str(sample).unwrap();
+                report.runs[0].throughput_ops = *throughput_ops;
+                experiments.push(Experiment::new(section, "", "", report));
+            }
+            let path = directory.path().join(name);
+            fs::create_dir(&path).unwrap();
+            fs::write(path.join("study.json"), Study::new("", &experiments).to_json()).unwrap();
+        }
+        for (second, status) in [
+            ("same/study.json", Some(DONE)),
+            ("slow", Some(FAILED)),
+            ("part", Some(FAILED)),
+            ("other", None),
+            ("absent", None),
+        ] {
+            let flags = CompareFlags {
+                first_directory: directory.path().join("old"),
+                second_directory: directory.path().join(second),
+                regression_percent_max: Some(5.0),
+            };
+            assert_eq!(run(&flags).ok(), status, "{second}");
+        }
     }
 }

@@ -45,6 +45,7 @@ impl Difference {
                 None => Subject::Algorithm,
             },
             medians: None,
+            detectable_loss: None,
             row_title: self.what.clone(),
             metric: self.metric,
             ratio: self.ratio,

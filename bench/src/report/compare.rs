@@ -11,6 +11,7 @@ use super::{
     labels::describe_setting,
     layout::Layout,
     model::{Report, Run},
+    number::percent,
 };
 use crate::{
     baseline::Baseline,
@@ -68,6 +69,8 @@ pub struct Change {
     pub verdict: Call,
     /// The relative regression: 0.1 is 10 % worse, and a negative value is an improvement.
     pub loss: f64,
+    /// The smallest `loss` that would have counted as worse; none if there is no such share.
+    pub(crate) detectable_loss: Option<f64>,
     pub(crate) subject: Subject,
     /// The figure in the first and in the second report, with its unit.
     pub(crate) medians: Option<[String; 2]>,
@@ -165,6 +168,13 @@ impl Diff {
     /// Compares `second` with `first`.
     #[must_use]
     pub fn between(first: &Report, second: &Report) -> Self {
+        Self::between_sections(first, second, 1)
+    }
+
+    /// Like [`between`](Self::between), for one of the `section_count` sections of two studies. The
+    /// confidence then holds for all sections together.
+    #[must_use]
+    pub fn between_sections(first: &Report, second: &Report, section_count: usize) -> Self {
         let (first_groups, second_groups) = (groups(first), groups(second));
         let mut comparison = Self::default();
         let mut pairs = Vec::new();
@@ -212,7 +222,8 @@ impl Diff {
         let row_count = (algorithm_pairs.len()
             + usize::from(means_by_round.is_some())
             + searched::count(first, second))
-        .max(1);
+        .max(1)
+            * section_count.max(1);
         for (first_group, second_group) in pairs {
             let row_title = title(first_group);
             for metric in &METRICS {
@@ -314,8 +325,16 @@ impl Diff {
     pub fn render(&self) -> String {
         let mut text = String::new();
         for changes in self.differences.chunk_by(|a, b| a.row_title == b.row_title) {
-            let header =
-                ["metric", "first", "second", "second ÷ first", "interval", "runs", "verdict"];
+            let header = [
+                "metric",
+                "first",
+                "second",
+                "second ÷ first",
+                "interval",
+                "runs",
+                "detects",
+                "verdict",
+            ];
             let table = Layout::new(
                 header.map(String::from).into(),
                 1,
@@ -323,12 +342,15 @@ impl Diff {
             );
             text.push_str(&format!("{}\n{}", changes[0].row_title, table.render()));
         }
+        if !self.is_empty() {
+            text.push_str("detects: the smallest measured loss that would have counted as worse\n");
+        }
         if self
             .differences
             .iter()
             .any(|change| change.ratio.interval.is_some() && !change.by_second)
         {
-            text.push_str("intervals: 90 % for all figures together; they do not cover a change of the machine between the reports\n");
+            text.push_str("intervals: 90 % for all figures of the algorithms together; they do not cover a change of the machine between the reports\n");
         }
         if self.differences.iter().any(|difference| difference.by_second) {
             text.push_str(
@@ -380,6 +402,7 @@ fn table_row(change: &Change) -> Vec<String> {
         format!("{:.3}", ratio.value),
         interval.unwrap_or_else(|| "–".to_owned()),
         format!("{runs_before}, {runs_after}"),
+        change.detectable_loss.map_or_else(|| "–".to_owned(), percent),
         format!("{verdict}{dagger}"),
     ]
 }
@@ -429,6 +452,7 @@ fn overall_change(before: &[f64], after: &[f64], row_count: usize) -> Option<Cha
         by_second: false,
         verdict: THROUGHPUT.verdict(significant_direction(&ratio)),
         loss: 1.0 - ratio.value,
+        detectable_loss: Some(THROUGHPUT.loss_at(THROUGHPUT.significant_factor(&ratio))),
         subject: Subject::Algorithm,
         medians: Some(
             [statistics::median(before)?, statistics::median(after)?].map(THROUGHPUT.format),
@@ -521,6 +545,7 @@ fn compare_metric(
         by_second: !has_enough_repetitions && ratio.interval.is_some(),
         verdict,
         loss,
+        detectable_loss: metric.detectable_loss(&before, &after, &ratio, row_count),
         subject: Subject::of(first_group.first()),
         medians: Some([old, new].map(metric.format)),
     }))

@@ -7,6 +7,7 @@ use super::{
     summary,
 };
 use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The columns that describe a run and its validity.
 const SETTING_COLUMNS: [&str; 19] = [
@@ -82,6 +83,10 @@ const APPENDED_FIGURE_COLUMNS: [&str; 3] =
 const APPENDED_TEXT_COLUMNS: [&str; 4] = ["livelocked", "options", "regions", "sites"];
 const LOAD_COLUMNS: [&str; 3] = ["load.version", "load.participants", "load.site_keys"];
 
+/// The fields that add no further columns: series, and figures whose columns are selected here.
+const SKIPPED_FIELDS: [&str; 6] =
+    ["timeline", "progress", "round_trips_us", "sites", "reads_us", "writes_us"];
+
 /// The figures of a site in `sites.csv`.
 const SITE_FIGURES: [&str; 9] = [
     "clients",
@@ -121,10 +126,11 @@ fn field(fields: &Value, name: &str) -> String {
     cell(fields.pointer(&format!("/{}", name.replace('.', "/"))))
 }
 
-/// Renders the file: a header line, then one line per run in report order.
+/// Renders the file: a header line, then one line per run in report order. The fixed columns are
+/// followed by every other number that any run has, such as `faults.0.outage_ms`.
 #[inline]
 pub(super) fn render_runs(report: &Report) -> String {
-    let column_names = [
+    let mut column_names = [
         &SETTING_COLUMNS[..],
         &FIGURE_COLUMNS,
         &TEXT_COLUMNS,
@@ -133,13 +139,59 @@ pub(super) fn render_runs(report: &Report) -> String {
         &LOAD_COLUMNS,
     ]
     .concat();
+    let numbers_by_run: Vec<_> = report.runs.iter().map(numbers).collect();
+    let names = numbers_by_run.iter().flat_map(BTreeMap::keys).map(String::as_str);
+    let further_names: BTreeSet<_> = names.filter(|name| !column_names.contains(name)).collect();
+    column_names.extend(&further_names);
     let mut text = column_names.join(",");
     text.push('\n');
-    for run in &report.runs {
+    for (run, numbers) in report.runs.iter().zip(&numbers_by_run) {
         text.push_str(&render_run_line(run));
+        for name in &further_names {
+            text.push(',');
+            text.push_str(numbers.get(*name).map_or("", String::as_str));
+        }
         text.push('\n');
     }
     text
+}
+
+/// The cells of a run's numbers, by column name.
+#[inline]
+fn numbers(run: &Run) -> BTreeMap<String, String> {
+    let mut cells = BTreeMap::new();
+    if run.has_figures() && run.is_safe() {
+        let fields = serde_json::to_value(run).expect("names are strings");
+        for (name, value) in fields.as_object().into_iter().flatten() {
+            if !SKIPPED_FIELDS.contains(&name.as_str()) {
+                collect_numbers(name.clone(), value, &mut cells);
+            }
+        }
+    }
+    cells
+}
+
+fn collect_numbers(name: String, value: &Value, cells: &mut BTreeMap<String, String>) {
+    match value {
+        Value::Number(number) => {
+            cells.insert(name, number.to_string());
+        }
+        // An outage that did not end. An empty cell would drop the worst result from a statistic.
+        Value::Null if matches!(name.rsplit('.').next(), Some("outage_ms" | "ms")) => {
+            cells.insert(name, "inf".to_owned());
+        }
+        Value::Array(items) => {
+            for (index, item) in items.iter().enumerate() {
+                collect_numbers(format!("{name}.{index}"), item, cells);
+            }
+        }
+        Value::Object(fields) if value["skipped"] != true => {
+            for (field, item) in fields {
+                collect_numbers(format!("{name}.{field}"), item, cells);
+            }
+        }
+        _ => {}
+    }
 }
 
 #[inline]

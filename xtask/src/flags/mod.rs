@@ -121,7 +121,7 @@ pub(crate) struct ReportFlags {
     pub(crate) prints_cost_table: bool,
 }
 
-/// Compares two reports: prints the ratio of every metric, with its confidence interval.
+/// Compares two reports or studies: prints the ratio of every metric, with its confidence interval.
 ///
 /// With five or more repetitions, a difference counts as better or worse if its confidence interval
 /// lies more than 2 % from 1. With fewer, it must be too large to be noise: a fifth less throughput,
@@ -133,11 +133,11 @@ pub(crate) struct ReportFlags {
 /// common.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct CompareFlags {
-    /// The directory of the baseline report
+    /// The directory of the baseline report or study
     #[arg(id = "first", value_name = "A")]
     pub(crate) first_directory: PathBuf,
 
-    /// The directory of the report to compare with it
+    /// The directory of the report or study to compare with it
     #[arg(id = "second", value_name = "B")]
     pub(crate) second_directory: PathBuf,
 

@@ -1,6 +1,6 @@
 //! The compared metrics: figures of whole runs, and per-second figures where the timeline has them.
 
-use super::{ALPHA, Call, Direction, RunGroup, SEED};
+use super::{ALPHA, Call, Direction, MIN_REPETITIONS, NEGLIGIBLE_CHANGE, RunGroup, SEED};
 use crate::{
     report::{
         group::{TAIL_SCATTER, THROUGHPUT_SCATTER},
@@ -86,12 +86,67 @@ impl Metric {
 
     /// Whether two single runs differ by more than the noise of any of `row_count` such pairs.
     pub(super) fn is_large_difference(&self, old: f64, new: f64, row_count: usize) -> bool {
-        // The scatter is a rough estimate, so its tails are those of few degrees of freedom.
-        let quantile = |row_count: usize| critical_value(8, ALPHA / row_count as f64);
         let (lower, higher) = (old.min(new), old.max(new));
         higher - lower > self.min_difference
             && higher > self.noise_factor * lower
-            && higher > self.noise_factor.powf(quantile(row_count) / quantile(1)) * lower
+            && higher > self.large_factor(row_count) * lower
+    }
+
+    fn large_factor(&self, row_count: usize) -> f64 {
+        if row_count == 1 {
+            return self.noise_factor;
+        }
+        // The scatter is a rough estimate, so its tails are those of few degrees of freedom.
+        let quantile = |row_count: usize| critical_value(8, ALPHA / row_count as f64);
+        self.noise_factor.powf(quantile(row_count) / quantile(1))
+    }
+
+    /// The loss of a figure that is worse by this factor.
+    pub(super) fn loss_at(&self, factor: f64) -> f64 {
+        if self.is_higher_better { 1.0 - 1.0 / factor } else { factor - 1.0 }
+    }
+
+    /// The factor by which the figure must be worse for an interval of this width to show it.
+    pub(super) fn significant_factor(&self, ratio: &Estimate) -> f64 {
+        let margin = ratio.interval.map_or(f64::INFINITY, |(low, high)| (high / low).sqrt());
+        if self.is_higher_better {
+            margin / (1.0 - NEGLIGIBLE_CHANGE)
+        } else {
+            margin * (1.0 + NEGLIGIBLE_CHANGE)
+        }
+    }
+
+    /// The smallest measured loss that would count as worse, by its interval or by its size, if the
+    /// runs scattered as these do.
+    pub(super) fn detectable_loss(
+        &self,
+        before: &[f64],
+        after: &[f64],
+        ratio: &Estimate,
+        row_count: usize,
+    ) -> Option<f64> {
+        if !before.iter().chain(after).all(|sample| sample.is_normal()) {
+            return None;
+        }
+        let old = statistics::median(before)?;
+        let by_size = |row_count| self.large_factor(row_count).max(1.0 + self.min_difference / old);
+        let factor = if before.len().min(after.len()) < MIN_REPETITIONS {
+            by_size(row_count)
+        } else {
+            let worsening =
+                |old: f64, new: f64| if self.is_higher_better { old / new } else { new / old };
+            let mut pairs: Vec<_> = before
+                .iter()
+                .flat_map(|old| after.iter().map(move |new| worsening(*old, *new)))
+                .collect();
+            let minority = ((1.0 - MAJORITY_SHARE) * pairs.len() as f64) as usize;
+            let (_, of_most_pairs, _) = pairs.select_nth_unstable_by(minority, f64::total_cmp);
+            let scatter = worsening(old, statistics::median(after)?) / *of_most_pairs;
+            let by_interval =
+                self.significant_factor(ratio).max(1.0 + self.negligible_difference / old);
+            by_interval.min(by_size(1) * scatter.max(1.0))
+        };
+        factor.is_finite().then(|| self.loss_at(factor))
     }
 
     /// Whether most pairs of one run from each report differ by a large factor in the same

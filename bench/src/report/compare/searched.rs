@@ -130,6 +130,10 @@ fn rate_change(
         subject: Subject::Algorithm,
         medians: Some(medians.map(format_thousands)),
         loss: 1.0 - ratio.value,
+        detectable_loss: Some(THROUGHPUT.loss_at(match ratio.interval {
+            Some((_, high)) => SEARCH_RESOLUTION_FACTOR * high / ratio.value,
+            None => THROUGHPUT_SCATTER,
+        })),
     })
 }
 

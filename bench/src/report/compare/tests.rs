@@ -495,3 +495,29 @@ fn different_loads_are_named_and_not_compared() {
     assert!(diff.is_empty());
     assert!(diff.render().contains("the loads differ (load version 1 and 2)"));
 }
+
+#[test]
+fn the_detectable_loss_is_where_the_verdict_changes() {
+    for (repetitions, noise, section_count) in
+        [(1, 0.02, 1), (1, 0.02, 6), (5, 0.02, 1), (5, 0.4, 6)]
+    {
+        let mut first = report(repetitions, 1.0, noise, 1);
+        first.runs.iter_mut().for_each(|run| run.timeline.clear());
+        let diff_with_loss = |loss: f64| {
+            let mut second = first.clone();
+            for run in &mut second.runs {
+                run.throughput_ops *= (1.0 - loss).max(0.01);
+                run.latency_us.p50 = (run.latency_us.p50 as f64 * (1.0 + loss)) as u64;
+            }
+            Diff::between_sections(&first, &second, section_count)
+        };
+        let unchanged = diff_with_loss(0.0);
+        for metric in 0..2 {
+            let loss = unchanged.differences[metric].detectable_loss.unwrap();
+            assert!(unchanged.render().contains(&percent(loss)));
+            let verdicts = [0.98, 1.02]
+                .map(|factor| diff_with_loss(factor * loss).differences[metric].verdict);
+            assert_eq!(verdicts, [Call::Open, Call::Worse], "{repetitions} runs, loss {loss}");
+        }
+    }
+}

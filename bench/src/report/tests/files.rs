@@ -29,6 +29,7 @@ fn all_runs_are_exported_as_csv() {
     let temp_dir = tempfile::tempdir().expect("a temporary directory");
     let dir = temp_dir.path().join("table");
     let mut report = report();
+    report.runs[0].faults[0].outage_ms = Some(412.5);
     let aborted_run = &mut report.runs[2];
     (aborted_run.throughput_ops, aborted_run.operations) = (f64::NAN, 0);
     aborted_run.verdict.reasons = vec!["broke off: \"node 2\", killed".into()];
@@ -52,6 +53,8 @@ fn all_runs_are_exported_as_csv() {
         ("latency_us.p99", "20015"),
         ("reads_us.p99", ""),
         ("per_operation.messages", "4.25"),
+        ("faults.0.outage_ms", "412.5"),
+        ("faults.1.outage_ms", "inf"),
         ("faults", "kill leader (node 1) at 3.00 s; kill majority at 5.00 s"),
     ] {
         assert_eq!(cell(0, name), value, "{name}");
