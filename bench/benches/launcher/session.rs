@@ -11,8 +11,9 @@ use std::{
 /// Identifies this invocation of Cargo by its process ID and start time. The ID alone repeats, in
 /// a container even every time.
 fn invocation_id() -> Option<String> {
-    let parent_pid = parent_id().to_string();
-    let Ok(stat) = fs::read_to_string(format!("/proc/{parent_pid}/stat")) else {
+    // `/proc` may belong to an outer PID namespace, in which `parent_id` names another process.
+    let Some(parent_pid) = stat_field("self", 4) else {
+        let parent_pid = parent_id().to_string();
         let output = Command::new("ps")
             .args(["-o", "pid=", "-o", "lstart=", "-p", &parent_pid])
             .output()
@@ -22,10 +23,16 @@ fn invocation_id() -> Option<String> {
             .success()
             .then(|| String::from_utf8_lossy(&output.stdout).into_owned());
     };
-    // The start time is field 22, in ticks since the boot. Field 2 ends with a bracket.
-    let start_ticks = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?;
+    let start_ticks = stat_field(&parent_pid, 22)?;
     let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     Some(format!("{parent_pid} {start_ticks} {boot_id}"))
+}
+
+/// A field of `/proc/PID/stat`, numbered as in proc(5).
+fn stat_field(process: &str, number: usize) -> Option<String> {
+    let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    // Field 2 is a name in brackets, which may contain spaces.
+    Some(stat.rsplit_once(')')?.1.split_whitespace().nth(number - 3)?.to_owned())
 }
 
 /// Holds the [`invocation_id`]. Its modification time is the start of the first benchmark.

@@ -4,11 +4,11 @@ use crate::settings;
 use bench::harness::{
     election::Election,
     locks::{self, Contended, Goodput, Locking},
-    virtual_time::{DELAY, DUEL_NODES, POLICIES, duel},
+    virtual_time::{DEFAULT_POLICY, DELAY, DUEL_NODES, POLICIES, duel},
 };
 use consensus_core::service::locks::LockPolicy;
 use criterion::{BenchmarkId, Criterion, SamplingMode, criterion_group};
-use std::{ops::RangeInclusive, time::Duration};
+use std::{env, fs, ops::RangeInclusive, path::PathBuf, time::Duration};
 
 /// Number of message delays after which a duel counts as undecided.
 const CUTOFF_DELAYS: u64 = 2_000;
@@ -18,9 +18,9 @@ const CUTOFF_DELAYS: u64 = 2_000;
 fn livelock(c: &mut Criterion<settings::VirtualTime>) {
     println!(
         "livelock: {DUEL_NODES} nodes, all acceptors; delay {DELAY:?} ± 10 %; starts over 4 delays; \
-         ballots are given up at the first rejection; undecided duels count as {CUTOFF_DELAYS} delays"
+         ballots are given up at the first rejection, except by default; undecided duels count as {CUTOFF_DELAYS} delays"
     );
-    for policy in POLICIES {
+    for policy in POLICIES.into_iter().chain([DEFAULT_POLICY]) {
         let mut group = c.benchmark_group(format!("livelock/{}", policy.name));
         group.sampling_mode(SamplingMode::Flat);
         for proposer_count in [2, 3, 5, 7, 9] {
@@ -38,6 +38,14 @@ fn livelock(c: &mut Criterion<settings::VirtualTime>) {
                     times.sum()
                 });
             });
+            // `--test` runs a single duel, and saves no result.
+            if total_duels > 1 {
+                save_undecided_share(
+                    policy.name,
+                    proposer_count,
+                    undecided_duels as f64 / total_duels as f64,
+                );
+            }
             if total_duels > 0 {
                 let undecided_percent = 100.0 * undecided_duels as f64 / total_duels as f64;
                 println!(
@@ -47,6 +55,17 @@ fn livelock(c: &mut Criterion<settings::VirtualTime>) {
             }
         }
         group.finish();
+    }
+}
+
+/// Saves the share beside Criterion's result for the tables, because a mean time hides it.
+fn save_undecided_share(policy_name: &str, proposer_count: usize, share: f64) {
+    let home = PathBuf::from(env::var_os("CRITERION_HOME").expect("the launcher sets it"));
+    let directory = home.join(format!("livelock_{policy_name}/p{proposer_count}"));
+    if directory.exists()
+        && let Err(error) = fs::write(directory.join("undecided.json"), share.to_string())
+    {
+        eprintln!("warning: cannot write to {}: {error}", directory.display());
     }
 }
 

@@ -227,10 +227,14 @@ pub const POLICIES: [Policy; 3] = [
     },
 ];
 
+/// Paxos with all its default options: proposers take turns, and abandon a ballot only when it can
+/// no longer reach a quorum.
+pub const DEFAULT_POLICY: Policy = Policy { name: "default", backoff: Backoff::TURNS };
+
 /// Runs one duel for a single instance between `proposer_count` of [`DUEL_NODES`] nodes. The one-way
 /// delay is uniform in [`DELAY`] ±10 %, and start times are uniform over four delays. Each ballot
-/// exceeds all that its proposer has seen, and is abandoned at the first rejection. The duel counts
-/// as undecided after `cutoff_delays` delays.
+/// exceeds all that its proposer has seen, and is abandoned at the first rejection, except with
+/// [`DEFAULT_POLICY`]. The duel counts as undecided after `cutoff_delays` delays.
 ///
 /// # Errors
 /// If an invariant is violated.
@@ -243,7 +247,11 @@ pub fn duel(
     let duel = Duel {
         nodes: DUEL_NODES,
         proposers: proposer_count,
-        options: duel_options(policy.backoff, GiveUp::FirstReject),
+        options: if policy == DEFAULT_POLICY {
+            Options::default()
+        } else {
+            duel_options(policy.backoff, GiveUp::FirstReject)
+        },
         delay: DELAY,
         spread: 4,
         cutoff: cutoff_delays,

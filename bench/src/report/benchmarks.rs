@@ -1,7 +1,7 @@
 //! Criterion's saved results as three tables, with one column for each algorithm.
 
 use super::{
-    number::{format_thousands, micros},
+    number::{format_thousands, micros, percent},
     table::{table_of, wrap_paragraph},
 };
 use serde_json::Value;
@@ -40,7 +40,8 @@ const SETUPS: [&[&str]; 3] = [
          and more use two. Paxos clients call all nodes, others node 1.",
         "simulated locks: virtual time with link and disk delays; one coordinator, and many accounts \
          with skew theta. Not comparable with rates in real time.",
-        "simulated duel: virtual time until one value is chosen. An undecided duel counts as 2 s.",
+        "simulated duel: virtual time until one value is chosen. A duel that is undecided after 2 s is a \
+         livelock. By default, proposers take turns.",
     ],
 ];
 
@@ -54,6 +55,8 @@ struct Measurement {
     nanoseconds: f64,
     /// Operations in one iteration.
     operation_count: f64,
+    /// The share of duels that were cut off undecided.
+    undecided_share: Option<f64>,
 }
 
 /// A result and its position in the tables.
@@ -99,6 +102,8 @@ fn read_measurement(directory: &Path, since: SystemTime) -> Option<Measurement> 
         id: benchmark["full_id"].as_str()?.to_owned(),
         nanoseconds: estimate("slope").or_else(|| estimate("mean"))?,
         operation_count: benchmark["throughput"]["Elements"].as_f64().unwrap_or(1.0),
+        undecided_share: read_json(&directory.with_file_name("undecided.json"))
+            .and_then(|share| share.as_f64()),
     })
 }
 
@@ -131,7 +136,14 @@ fn to_cell(measurement: &Measurement) -> Option<Cell> {
         }
         ["livelock", policy, _] => {
             let kind_label = format!("simulated duel, back-off {policy}");
-            (2, 2, kind_label, "paxos", time_text)
+            let text = match measurement.undecided_share {
+                Some(0.0) => time_text,
+                Some(1.0) => "livelock".to_owned(),
+                Some(share) => format!("livelock in {}", percent(share)),
+                // An older release saved only the mean, which may include cut-off duels.
+                None => format!("≥ {time_text}"),
+            };
+            (2, 2, kind_label, "paxos", text)
         }
         _ => return None,
     };
@@ -219,6 +231,8 @@ mod tests {
             ("virtual/twophase/n3", 1, 2e6),
             ("locks/no_wait/theta0.9/twophase", 1, 4e6),
             ("livelock/none/p2", 1, 9e6),
+            ("livelock/none/p5", 1, 1.8e9),
+            ("livelock/none/p7", 1, 2e9),
             ("quic/echo", 1, 7e3),
         ];
         for (id, elements, nanoseconds) in saved_results {
@@ -230,6 +244,10 @@ mod tests {
             let estimates =
                 format!(r#"{{"slope":null,"mean":{{"point_estimate":{nanoseconds}}}}}"#);
             fs::write(result_dir.join("estimates.json"), estimates).unwrap();
+        }
+        for (duel, share) in [("p2", "0"), ("p5", "0.9"), ("p7", "1")] {
+            fs::write(directory.join(format!("livelock/none/{duel}/undecided.json")), share)
+                .unwrap();
         }
         let text = tables(&directory, SystemTime::UNIX_EPOCH);
         let future_tables = tables(&directory, SystemTime::now() + Duration::from_secs(3_600));
@@ -265,6 +283,8 @@ mod tests {
                 "benchmark paxos twophase",
                 "simulated locks, no_wait, theta 0.9 – 250 /s",
                 "simulated duel, back-off none, 2 proposers 9.00 ms –",
+                "simulated duel, back-off none, 5 proposers livelock in 90 % –",
+                "simulated duel, back-off none, 7 proposers livelock –",
             ]
         );
     }

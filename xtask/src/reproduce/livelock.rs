@@ -1,7 +1,9 @@
 //! Duels of Paxos proposers.
 
 use super::measure::RowMeasurement;
-use bench::harness::virtual_time::{POLICIES, STAGED_DELAY, duel as run_duel, staged};
+use bench::harness::virtual_time::{
+    DEFAULT_POLICY, POLICIES, STAGED_DELAY, duel as run_duel, staged,
+};
 use std::time::Duration;
 
 /// Duels per figure.
@@ -14,7 +16,8 @@ pub(super) fn measure_duels(args: &[&str]) -> RowMeasurement {
     let [policy, metric @ ("undecided" | "attempts")] = args else {
         return None;
     };
-    let policy = *POLICIES.iter().find(|candidate| candidate.name == *policy)?;
+    let policy =
+        POLICIES.into_iter().chain([DEFAULT_POLICY]).find(|candidate| candidate.name == *policy)?;
     let figure_for = |proposer_count| {
         let (mut undecided_count, mut attempt_count) = (0, 0);
         for seed in 0..DUELS_PER_FIGURE {
