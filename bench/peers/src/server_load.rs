@@ -1,7 +1,7 @@
 //! Puts to a running server, by clients that share connections. Their operations, the moments at which these are due, and
 //! the record of the results are those of the clients of our own nodes.
 
-use crate::connection::Connection;
+use crate::{connection::Connection, nagle};
 use bench::{
     load::{Begun, RecordShards},
     recorder::{Kind, Measured, Outcome, Window},
@@ -160,12 +160,29 @@ fn next_put(operations: &mut Operations) -> (Bytes, Bytes) {
     }
 }
 
-/// Figures of the puts, and the members' CPU time meanwhile.
-async fn measure(load: &Load, workload: &Workload) -> (Measured, Duration) {
+/// Opens the connections that the clients share.
+async fn connect(load: &Load) -> Vec<Connection> {
     let mut connections = Vec::new();
     for _ in 0..load.client_count.div_ceil(CLIENTS_PER_CONNECTION) {
         connections.push(Connection::open(&load.system, &load.endpoint).await);
     }
+    if load.system == "zookeeper" {
+        let changed_count =
+            load.endpoint.parse().ok().and_then(|server| nagle::disable(server).ok());
+        if changed_count != Some(connections.len()) {
+            // Nagle's algorithm does not delay a request that is alone on its connection.
+            eprintln!("warning: cannot set TCP_NODELAY, so each client gets its own connection");
+            while connections.len() < load.client_count as usize {
+                connections.push(Connection::open(&load.system, &load.endpoint).await);
+            }
+        }
+    }
+    connections
+}
+
+/// Figures of the puts, and the members' CPU time meanwhile.
+async fn measure(load: &Load, workload: &Workload) -> (Measured, Duration) {
+    let connections = connect(load).await;
     connections[0].create_keys(workload.keys).await;
     let window = Window {
         warmup: WARM_UP,
