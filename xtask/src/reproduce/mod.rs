@@ -43,9 +43,8 @@ const PAGE_HEADER: &str = "\
 `cargo xtask reproduce` measures these figures in virtual time with fixed seeds, and writes this page.
 [Papers](papers.md) lists the sources.
 
-Each cell has our figure. If the source's figure differs, it follows in parentheses; if the source has none, ours is in
-*italics*. ✓ marks a row that agrees within the tolerance in `xtask/reproduce/`, ✗ one that does not, and – one that is
-not checked.
+Cells have our figure: in *italics* if the source has none, and followed by the source's in parentheses if they differ.
+✓ agrees within the tolerance in `xtask/reproduce/`, ✗ does not, and – is unchecked.
 ";
 
 /// A comparison that the papers discuss but none tabulates.
@@ -54,8 +53,8 @@ const COORDINATOR_CRASH_TITLE: &str = "The coordinator killed at every step";
 const COORDINATOR_CRASH_NOTE: &str = "\
 Our own comparison of the protocols in [GrayLamport06 §3.3], [Skeen81] and [KeidarDolev98]. The coordinator is a separate
 node, all three participants vote yes, a message takes 1 ms and a sync 0.1 ms. In the network `1 / 2 3`, participant 1 is
-partitioned from all other nodes. *Blocks*: participants wait for more than a minute, until the coordinator or the network
-is back. *Diverges*: one participant commits and another aborts.
+isolated. *Blocks*: participants wait over a minute, until the coordinator or network
+returns. *Diverges*: one participant commits and another aborts.
 ";
 
 const SHARDS_TITLE: &str = "Atomicity over replicated shards";
