@@ -28,6 +28,13 @@ impl Run {
                     .to_owned(),
             );
         }
+        if self.first_sticky_write_share() >= COLD_KEY_WARNING_SHARE {
+            self.verdict.reasons.push(
+                "first writes: sticky Paxos saves a round trip only when a node writes a key again, and \
+                 many keys were new; use fewer --keys or a longer --warmup"
+                    .to_owned(),
+            );
+        }
         if self.cold_key_share() >= COLD_KEY_WARNING_SHARE {
             self.verdict.reasons.push(
                 "cold keys: many writes needed an extra round trip to read the key's version; use \
@@ -45,6 +52,19 @@ impl Run {
     /// `NaN` without operations.
     pub(super) fn abort_share(&self) -> f64 {
         self.aborted as f64 / self.attempts() as f64
+    }
+
+    /// The expected share of the measured writes of sticky Paxos that were the first of their key.
+    fn first_sticky_write_share(&self) -> f64 {
+        // The preload writes through the node that clients without a location call.
+        let is_warm = (self.preloaded || self.read_ratio > 0.0) && self.sites.is_empty();
+        let writes = self.operations as f64 * (1.0 - self.read_ratio);
+        if !self.options.contains_key("sticky") || is_warm || writes == 0.0 {
+            return 0.0;
+        }
+        let warmup_writes = writes / self.seconds * self.warmup_s;
+        let buckets = zipf_buckets(self.keys as f64, self.zipf);
+        (keys_used(&buckets, warmup_writes + writes) - keys_used(&buckets, warmup_writes)) / writes
     }
 
     /// The expected share of the measured writes of Paxos whose key the node had evicted, computed
@@ -65,20 +85,21 @@ impl Run {
             return miss_probability;
         }
         // The first write of a key needs no read, and nothing is evicted until the cache is full.
-        let keys_used = |operations: f64| -> f64 {
-            let keys_used_in = |bucket: &Bucket| {
-                bucket.key_count * (1.0 - (1.0 - bucket.probability).powf(operations))
-            };
-            buckets.iter().map(keys_used_in).sum()
-        };
-        let (keys_after_warmup, keys_after_run) =
-            (keys_used(warmup_operations), keys_used(warmup_operations + measured_operations));
+        let keys_after_warmup = keys_used(&buckets, warmup_operations);
+        let keys_after_run = keys_used(&buckets, warmup_operations + measured_operations);
         match keys_after_run > CACHED_KEYS {
             true => (miss_probability - (keys_after_run - keys_after_warmup) / measured_operations)
                 .max(0.0),
             false => 0.0,
         }
     }
+}
+
+/// The expected number of distinct keys among this many operations.
+fn keys_used(buckets: &[Bucket], operations: f64) -> f64 {
+    let used_in =
+        |bucket: &Bucket| bucket.key_count * (1.0 - (1.0 - bucket.probability).powf(operations));
+    buckets.iter().map(used_in).sum()
 }
 
 /// Keys of about the same popularity.

@@ -367,10 +367,7 @@ fn trend_sentence(sweep: &Sweep<'_>, panel: &Panel<'_>) -> Option<String> {
             continue;
         };
         let has_collapsed = low_group.livelock_count() == 0 && high_group.livelock_count() > 0;
-        if !has_collapsed
-            && !low_group.is_ahead_of(high_group)
-            && !high_group.is_ahead_of(low_group)
-        {
+        if !has_collapsed && !low_group.differs_from(high_group) {
             unresolved_series.push(series.name.clone());
             continue;
         }

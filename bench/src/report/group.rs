@@ -128,6 +128,12 @@ impl RunGroup<'_> {
         self.median(|run| run.throughput_ops)
     }
 
+    /// The load generator's share of the CPU time. None if it was not measured.
+    pub(super) fn generator_cpu_text(&self) -> Option<String> {
+        let share = self.optional_median(|run| Some(run.generator_cpu?.share));
+        (!share.is_nan()).then(|| super::number::percent(share))
+    }
+
     /// The number of runs that livelocked.
     pub(super) fn livelock_count(&self) -> usize {
         self.runs.iter().filter(|run| run.livelocked).count()

@@ -16,10 +16,10 @@ use super::{
     drawing::Charts,
     group::{RunGroup, groups},
     labels::{distinct_title, runs_with_reason},
-    model::{Environment, Report, Setting},
+    model::{Environment, Overview, Report, Setting},
     number::format_thousands,
     search::search_results,
-    study::{Answer, Experiment, LEGEND},
+    study::{Answer, Experiment, LEGEND, Topic, overview_charts, row_title, warnings},
     sweep::{self, Sweep},
 };
 use consensus_core::sorted::SortedSet;
@@ -41,7 +41,14 @@ impl Report {
         let groups = groups(self);
         let drawings = Charts::of(&groups);
         let mut parts = vec![
-            part("Conclusions", conclusions(self, &groups)),
+            part(
+                if self.overview.is_some() {
+                    "Under a moderate load, with baselines"
+                } else {
+                    "Conclusions"
+                },
+                conclusions(self, &groups),
+            ),
             part("Comparison", comparison(&groups, &mut ExplainedTerms::default())),
             tables::searches(&search_results(self)),
             sweep_part(Sweep::of(&groups).as_ref()),
@@ -57,10 +64,38 @@ impl Report {
         document(
             "Cluster report",
             &html! {
+                @if let Some(overview) = &self.overview { (overview_section(overview)) }
                 pre { code { (self.command) } }
                 @for (title, content) in parts { @if let Some(content) = content { h2 { (title) } (content) } }
             },
         )
+    }
+}
+
+/// The three charts and their conditions, with the results behind them folded away.
+fn overview_section(overview: &Overview) -> Markup {
+    let answer = overview.answer();
+    let loads = [
+        ("Throughput", &overview.throughput),
+        ("Commit latency", &overview.latency),
+        ("One hot key", &overview.contention),
+    ];
+    html! {
+        div.charts.overview { @for chart in overview_charts(&answer) { (chart) } }
+        ul.faint {
+            @for line in answer.text.lines() { li { (line) } }
+            @for warning in warnings(overview.runs()) { li.warn { (warning) } }
+        }
+        details {
+            summary { "Results, costs and commands of these three loads" }
+            @for (title, report) in loads {
+                @let groups = groups(report);
+                h3 { (title) }
+                pre { code { (report.command) } }
+                (comparison::comparison(&groups))
+                (tables::costs(&groups))
+            }
+        }
     }
 }
 
@@ -95,7 +130,7 @@ fn bars(answer: &Answer<'_>) -> Markup {
             @for column in &answer.columns { th scope="col" { (column.title) } }
         } }
         tbody { @for (row_index, run) in answer.rows.iter().enumerate() { tr {
-            th scope="row" { (grid::breakable(&run.title())) }
+            th scope="row" { (grid::breakable(&row_title(run))) }
             @for column in &answer.columns {
                 @let cell = &column.cells[row_index];
                 td { (cell.text) (grid::bar(run, cell.bar_length)) }
@@ -115,12 +150,14 @@ fn study_section(
     let groups = groups(report);
     let sweep = Sweep::of(&groups);
     let sites = comparison::sites(&groups);
+    let is_peak = section.topic == Some(Topic::Peak);
     let mut chart_kinds = match sweep.as_ref().map(|sweep| sweep.axis) {
-        Some(Setting::Clients) => vec![ChartKind::Load],
+        Some(Setting::Clients) if !is_peak => vec![ChartKind::Load],
         None if sites.is_none() => vec![ChartKind::Percentiles],
         _ => Vec::new(),
     };
-    if report.runs.iter().any(|run| !run.faults.is_empty()) {
+    // The timelines of different conditions would hide each other.
+    if report.runs.iter().any(|run| !run.faults.is_empty() && run.condition.is_none()) {
         chart_kinds.insert(0, ChartKind::Timeline);
     }
     let main_parts = [
@@ -145,6 +182,7 @@ fn study_section(
             h2 { (section.title) }
             p.faint { (section.question) }
             @if let Some(answer) = answer { (bars(answer)) }
+            @if is_peak { (charts(&Charts::of(&groups), &[ChartKind::Load])) }
             details open[answer.is_none()] {
                 summary { "All results, costs, warnings and commands" }
                 (conclusions(report, &groups))

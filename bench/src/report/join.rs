@@ -107,6 +107,8 @@ impl Report {
                 self.environment.hosts.push(host);
             }
         }
+        // It describes only the first of the reports.
+        self.overview = None;
         self.command.push('\n');
         self.command.push_str(&other.command);
         for mut run in other.runs {

@@ -2,21 +2,28 @@
 
 mod answer;
 mod measure;
+mod overview;
 #[cfg(test)]
 mod tests;
+mod warnings;
 
-pub(super) use answer::{Answer, LEGEND};
+pub(super) use answer::{Answer, LEGEND, row_title};
+pub(super) use overview::overview_charts;
+pub(super) use warnings::warnings;
 
 #[allow(deprecated)]
 pub use crate::compat::render::study::{Section, page, render, to_json};
 
 use super::{
     html,
-    model::{Report, SCHEMA},
+    model::{Overview, Report, SCHEMA},
     table,
 };
 use serde::Serialize;
 use std::collections::BTreeMap;
+
+/// A rate is the peak if twice the clients raise it by at most this share.
+pub const PEAK_GAIN_MAX: f64 = 0.1;
 
 /// The kind of a question, which selects the figures of its short answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,6 +47,12 @@ pub enum Topic {
     Regions,
     /// Writes per second, in a sweep of nodes.
     Size,
+    /// The highest sustained rate, in a search over the number of clients.
+    Peak,
+    /// The share of the healthy rate under adverse conditions.
+    Resilience,
+    /// The latency of writes, by the share of site-local keys.
+    Locality,
 }
 
 /// One question and the measurements that answer it.
@@ -91,6 +104,21 @@ impl<'a> Study<'a> {
         Self { command, experiments }
     }
 
+    /// Throughput, commit latency and livelock side by side. None unless the study has all three.
+    #[must_use]
+    pub fn overview(&self) -> Option<Overview> {
+        let report = |is_wanted: fn(Topic) -> bool| {
+            let experiment =
+                self.experiments.iter().rfind(|experiment| experiment.topic.is_some_and(is_wanted));
+            Some(experiment?.report.clone())
+        };
+        Some(Overview::new(
+            report(|topic| topic == Topic::Peak)?,
+            report(|topic| topic == Topic::Latency)?,
+            report(|topic| matches!(topic, Topic::Contention { .. }))?,
+        ))
+    }
+
     /// The HTML page.
     #[must_use]
     #[inline]
@@ -110,7 +138,11 @@ impl<'a> Study<'a> {
                         &format!("{title}. {}", answer.text),
                         "- ",
                     ));
-                    figures_table(&answer)
+                    let mut text = figures_table(&answer);
+                    for warning in warnings(&experiment.report.runs) {
+                        text.push_str(&table::wrap_paragraph(&warning, ""));
+                    }
+                    text
                 }
                 None => experiment.report.to_text(),
             };
@@ -125,7 +157,8 @@ impl<'a> Study<'a> {
 
     /// The study as indented JSON, with a final newline. `conclusions` has those of all sections, each
     /// after the title of its section; `studies` has the sections. `answers` has their short answers
-    /// by name, and `figures` the table behind each answer, as rows of text after a header.
+    /// by name, and `figures` the table behind each answer, as rows of text after a header. Both
+    /// also have the [`overview`](Self::overview), under that name.
     #[must_use]
     #[inline]
     pub fn to_json(&self) -> String {
@@ -148,12 +181,19 @@ impl<'a> Study<'a> {
             command: self.command,
             studies: Vec::new(),
         };
+        let overview = self.overview();
+        let answers = self
+            .experiments
+            .iter()
+            .filter_map(|experiment| Some((experiment.name.as_str(), experiment.answer()?)));
+        for (name, answer) in
+            answers.chain(overview.iter().map(|overview| ("overview", overview.answer())))
+        {
+            let table = [header(&answer).collect()].into_iter().chain(rows(&answer));
+            document.figures.insert(name, table.collect());
+            document.answers.insert(name, answer.text);
+        }
         for experiment in self.experiments {
-            if let Some(answer) = experiment.answer() {
-                let table = [header(&answer).collect()].into_iter().chain(rows(&answer));
-                document.figures.insert(&experiment.name, table.collect());
-                document.answers.insert(&experiment.name, answer.text);
-            }
             let conclusions = experiment.report.conclusions();
             let titled_conclusions =
                 conclusions.iter().map(|text| format!("{}: {text}", experiment.title));
@@ -178,7 +218,7 @@ fn header(answer: &Answer<'_>) -> impl Iterator<Item = String> {
 fn rows(answer: &Answer<'_>) -> impl Iterator<Item = Vec<String>> {
     answer.rows.iter().enumerate().map(|(index, run)| {
         let cells = answer.columns.iter().map(|column| column.cells[index].text.clone());
-        [run.title()].into_iter().chain(cells).collect()
+        [row_title(run)].into_iter().chain(cells).collect()
     })
 }
 

@@ -55,7 +55,9 @@ impl Report {
     pub fn to_text(&self) -> String {
         let groups = groups(self);
         let conclusions = conclusions::from_groups(self, &groups);
-        let mut text: String = conclusions.iter().map(|text| wrap_paragraph(text, "- ")).collect();
+        let mut text =
+            self.overview.as_ref().map_or_else(String::new, |overview| overview.to_text() + "\n");
+        text.extend(conclusions.iter().map(|text| wrap_paragraph(text, "- ")));
         text.push('\n');
         text.push_str(&comparison_table(&groups));
         if let Some(range_description_text) = range_description(&groups) {

@@ -9,11 +9,14 @@ use crate::report::{
 /// The figure by which a group is ranked, with its unit.
 pub(super) fn ranking_figure(group: &RunGroup<'_>) -> String {
     match (group.first().rate, group.incomplete_share()) {
-        (None, _) => format!("{} operations/s", format_rate(group.goodput())),
+        (None, None) => match group.site_latency() {
+            Some(latency) => format!("{} as the mean of the sites", micros(latency)),
+            None => format!("{} operations/s", format_rate(group.goodput())),
+        },
         (Some(_), None) => {
             format!("a p99 of {}", micros(group.response_time(|latency| latency.p99)))
         }
-        (Some(_), Some(incomplete_share)) => {
+        (_, Some(incomplete_share)) => {
             format!("{} of its operations not completed", percent(incomplete_share))
         }
     }
@@ -22,7 +25,7 @@ pub(super) fn ranking_figure(group: &RunGroup<'_>) -> String {
 /// `raft (54 182 operations/s, p50 890 µs)`.
 fn describe_group(group: &RunGroup<'_>) -> String {
     let p50 = match group.percentile(0.5, |run| Some(run.latency_us), |latency| latency.p50) {
-        _ if group.goodput() == 0.0 => String::new(),
+        _ if group.goodput() == 0.0 || group.site_latency().is_some() => String::new(),
         p50 => format!(", p50 {p50}"),
     };
     format!("{} ({}{p50})", group.first().title(), ranking_figure(group))
@@ -32,9 +35,12 @@ fn describe_group(group: &RunGroup<'_>) -> String {
 fn ratio(faster: &RunGroup<'_>, slower: &RunGroup<'_>) -> Option<f64> {
     let p99 = |group: &RunGroup<'_>| group.response_time(|latency| latency.p99);
     let ratio = match (faster.first().rate, slower.incomplete_share()) {
-        (None, _) => faster.goodput() / slower.goodput(),
+        (None, None) => match slower.site_latency() {
+            Some(latency) => latency / faster.site_latency()?,
+            None => faster.goodput() / slower.goodput(),
+        },
         (Some(_), None) => p99(slower) / p99(faster),
-        (Some(_), Some(_)) => return None,
+        (_, Some(_)) => return None,
     };
     ratio.is_normal().then_some(ratio)
 }

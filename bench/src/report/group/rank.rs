@@ -2,7 +2,7 @@
 
 use super::{CONFIDENCE, RunGroup};
 use crate::{
-    report::model::{Loop, Run},
+    report::model::{Loop, Run, Setting},
     statistics::{self, student},
 };
 use std::cmp::Ordering;
@@ -18,13 +18,16 @@ pub(in crate::report) const MIN_REPETITIONS: usize = 5;
 const MIN_PAIRED_ROUNDS: usize = 3;
 /// A smaller factor is no lead, however steady: it may come from the order of the runs.
 const MIN_LEAD_FACTOR: f64 = 1.01;
-/// Open loops are ranked by latency if at most this fraction of their operations failed.
+/// Groups are ranked by latency only if at most this fraction of their operations failed.
 const MAX_INCOMPLETE_SHARE: f64 = 0.02;
 
 /// The figure by which a group is ranked.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RankCriterion {
     Throughput,
+    /// The mean latency of the sites. In a closed loop the fastest site completes most operations,
+    /// so it alone would decide the throughput.
+    SiteLatency,
     P99,
     IncompleteShare,
 }
@@ -33,6 +36,11 @@ impl RankCriterion {
     fn value_of(self, run: &Run) -> f64 {
         match self {
             Self::Throughput => run.throughput_ops,
+            Self::SiteLatency => {
+                let total: Option<f64> =
+                    run.sites.iter().map(|site| Some(site.latency_us?.mean)).sum();
+                total.map_or(f64::NAN, |total| total / run.sites.len() as f64)
+            }
             Self::P99 if run.latency_us.p99 == 0 => f64::NAN,
             Self::P99 => run.latency_us.p99 as f64,
             Self::IncompleteShare => incomplete_fraction(run),
@@ -44,13 +52,13 @@ impl RankCriterion {
         let median = statistics::median(&group.samples(|run| self.value_of(run)));
         median.map_or(f64::INFINITY, |median| match self {
             Self::Throughput => 1.0 / median,
-            Self::P99 | Self::IncompleteShare => median,
+            Self::SiteLatency | Self::P99 | Self::IncompleteShare => median,
         })
     }
 
     const fn scatter(self) -> f64 {
         match self {
-            Self::Throughput => THROUGHPUT_SCATTER,
+            Self::Throughput | Self::SiteLatency => THROUGHPUT_SCATTER,
             Self::P99 | Self::IncompleteShare => TAIL_SCATTER,
         }
     }
@@ -60,14 +68,16 @@ impl RunGroup<'_> {
     /// If an open loop completes everything, its throughput is the requested rate, and differences
     /// are noise.
     fn ranked_by(&self) -> RankCriterion {
-        match self.first().mode {
-            Loop::Closed => RankCriterion::Throughput,
-            Loop::Open
-                if RankCriterion::IncompleteShare.median_score(self) <= MAX_INCOMPLETE_SHARE =>
-            {
-                RankCriterion::P99
-            }
-            Loop::Open => RankCriterion::IncompleteShare,
+        let run = self.first();
+        // A sweep of proposers measures contention, and its sites are alike.
+        let has_distant_sites = run.sites.len() > 1
+            && (!run.regions.is_empty() || !run.swept.contains(&Setting::Proposers));
+        let is_complete = RankCriterion::IncompleteShare.median_score(self) <= MAX_INCOMPLETE_SHARE;
+        match run.mode {
+            Loop::Closed if !has_distant_sites => RankCriterion::Throughput,
+            Loop::Closed if is_complete => RankCriterion::SiteLatency,
+            Loop::Open if is_complete => RankCriterion::P99,
+            Loop::Closed | Loop::Open => RankCriterion::IncompleteShare,
         }
     }
 
@@ -86,13 +96,20 @@ impl RunGroup<'_> {
     pub(in crate::report) fn rank_label(&self) -> Option<String> {
         let suffix = match self.ranked_by() {
             RankCriterion::Throughput => "",
+            RankCriterion::SiteLatency => " by mean of the sites",
             RankCriterion::P99 => " by p99",
             RankCriterion::IncompleteShare => " by operations not done",
         };
         self.rank.map(|rank| format!("#{rank}{suffix}"))
     }
 
-    /// The share of operations that an open loop did not complete, if it is ranked by that.
+    /// The mean latency of the sites in microseconds, if it is ranked by that.
+    pub(in crate::report) fn site_latency(&self) -> Option<f64> {
+        (self.ranked_by() == RankCriterion::SiteLatency)
+            .then(|| self.median(|run| RankCriterion::SiteLatency.value_of(run)))
+    }
+
+    /// The share of operations that it did not complete, if it is ranked by that.
     pub(in crate::report) fn incomplete_share(&self) -> Option<f64> {
         (self.ranked_by() == RankCriterion::IncompleteShare)
             .then(|| RankCriterion::IncompleteShare.median_score(self))
@@ -104,15 +121,24 @@ impl RunGroup<'_> {
         if compare_scores(self, other) != Ordering::Less {
             return false;
         }
-        let value_of = |run: &Run| criterion.value_of(run);
         match criterion {
-            RankCriterion::Throughput if !self.counts_differ(other) => {
-                other.is_lower_than(self, value_of, f64::INFINITY)
-            }
-            RankCriterion::Throughput => other.is_lower_than(self, value_of, criterion.scatter()),
-            RankCriterion::P99 | RankCriterion::IncompleteShare => {
-                self.is_lower_than(other, value_of, criterion.scatter())
-            }
+            RankCriterion::Throughput => self.has_more_goodput_than(other),
+            _ => self.is_lower_than(other, |run| criterion.value_of(run), criterion.scatter()),
+        }
+    }
+
+    /// Whether its goodput exceeds that of another group by more than the noise explains.
+    pub(in crate::report) fn has_more_goodput_than(&self, other: &Self) -> bool {
+        let scatter = if self.counts_differ(other) { THROUGHPUT_SCATTER } else { f64::INFINITY };
+        self.goodput() > other.goodput()
+            && other.is_lower_than(self, |run| run.throughput_ops, scatter)
+    }
+
+    /// Whether the runs resolve a change between two values of a sweep: of goodput in a closed loop.
+    pub(in crate::report) fn differs_from(&self, other: &Self) -> bool {
+        match self.first().mode {
+            Loop::Closed => self.has_more_goodput_than(other) || other.has_more_goodput_than(self),
+            Loop::Open => self.is_ahead_of(other) || other.is_ahead_of(self),
         }
     }
 

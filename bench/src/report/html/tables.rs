@@ -73,13 +73,14 @@ fn percentiles(groups: &[RunGroup<'_>]) -> Markup {
     }
 }
 
-fn costs(groups: &[RunGroup<'_>]) -> Markup {
+pub(super) fn costs(groups: &[RunGroup<'_>]) -> Markup {
     let columns = [
         "messages",
         "bytes",
         "syncs",
         "CPU",
         "CPU when idle",
+        "clients' share of the CPU",
         "queue",
         "sync",
         "network",
@@ -98,6 +99,7 @@ fn costs(groups: &[RunGroup<'_>]) -> Markup {
             decimals(group.cost(|cost| cost.syncs), 3),
             micros(group.cost(|cost| cost.cpu_us)),
             group.idle_cpu_text().unwrap_or_else(|| "–".to_owned()),
+            group.generator_cpu_text().unwrap_or_else(|| "–".to_owned()),
             format_stage(|stages| stages.queue),
             format_stage(|stages| stages.sync),
             format_stage(|stages| stages.network),

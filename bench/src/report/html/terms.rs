@@ -23,7 +23,7 @@ const TERMS: [Term; 19] = [
     (
         "closed",
         |group| group.first().mode == Loop::Closed,
-        "Closed loop: each client sends its next operation when the last one has ended. Ranked by operations/s.",
+        "Closed loop: each client sends its next operation when the last one has ended. Ranked by operations/s, or with clients at several sites by the mean latency of the sites.",
     ),
     (
         "open",

@@ -77,6 +77,19 @@ impl PerOperation {
     }
 }
 
+/// The CPU time of the load generator within the measurement window.
+#[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct GeneratorCpu {
+    /// The number of cores that it kept busy.
+    pub cores: f64,
+    /// Its share of the CPU time of generator and nodes together, from 0 to 1.
+    pub share: f64,
+    /// Whether its machine was saturated, mostly by the generator. The nodes may then be able to do
+    /// more.
+    pub is_limit: bool,
+}
+
 /// The operations that ended within one second of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TimelinePoint {

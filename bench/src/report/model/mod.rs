@@ -13,7 +13,7 @@ mod settings;
 mod verdict;
 
 pub use fault::{FaultReport, InDoubt, Outage, Progress, Recovery, SiteOutage};
-pub use figures::{Floor, Latency, PerOperation, Site, Stages, TimelinePoint};
+pub use figures::{Floor, GeneratorCpu, Latency, PerOperation, Site, Stages, TimelinePoint};
 pub use load::Load;
 pub use run::Run;
 pub use search::{Search, SearchStep};
@@ -42,13 +42,28 @@ pub struct Report {
     /// Results of searches, if any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub searches: Vec<Search>,
+    /// The further loads that `cargo xtask cluster` measures without flags.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overview: Option<Box<Overview>>,
+}
+
+/// The three loads behind the table of throughput, commit latency and livelock.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Overview {
+    /// Many clients.
+    pub throughput: Report,
+    /// One client.
+    pub latency: Report,
+    /// Clients at several nodes that write one key, with and without back-off.
+    pub contention: Report,
 }
 
 impl Report {
     /// A report of the current schema, without searches.
     #[must_use]
     pub const fn new(command: String, environment: Environment, runs: Vec<Run>) -> Self {
-        Self { schema: SCHEMA, command, environment, runs, searches: Vec::new() }
+        Self { schema: SCHEMA, command, environment, runs, searches: Vec::new(), overview: None }
     }
 }
 

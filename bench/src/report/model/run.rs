@@ -1,8 +1,8 @@
 //! One run: its settings and its results.
 
 use super::{
-    BestLeader, CheckReport, Defect, Durability, FaultReport, Floor, Latency, Load, Loop,
-    PerOperation, Progress, Setting, Site, Split, Stages, TimelinePoint, Verdict,
+    BestLeader, CheckReport, Defect, Durability, FaultReport, Floor, GeneratorCpu, Latency, Load,
+    Loop, PerOperation, Progress, Setting, Site, Split, Stages, TimelinePoint, Verdict,
     settings::{deserialize_split, serialize_split},
 };
 use crate::{
@@ -109,6 +109,15 @@ pub struct Run {
     /// The number of cores that all nodes used together while idle. None if it was not measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_cores: Option<f64>,
+    /// The load generator's CPU time. None if it is unknown, as for clients on other machines.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generator_cpu: Option<GeneratorCpu>,
+    /// In a study of resilience, the name of the adverse condition. None for the healthy cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub condition: Option<String>,
+    /// In a search for the peak throughput, whether this is a full run and not a short probe.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sustained: bool,
     /// Mean number of operations in flight, from intended start to end.
     #[serde(default = "missing::unknown", deserialize_with = "missing::number")]
     pub in_flight: f64,
@@ -208,6 +217,9 @@ impl Default for Run {
             verdict: Verdict::default(),
             defect: None,
             idle_cores: None,
+            generator_cpu: None,
+            condition: None,
+            sustained: false,
             in_flight: f64::NAN,
             floor: None,
             options: BTreeMap::new(),

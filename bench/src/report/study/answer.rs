@@ -1,5 +1,9 @@
 //! The short answer to a question: a sentence or two, and the few figures behind them.
 
+mod locality;
+pub(super) mod peak;
+mod resilience;
+
 use super::{
     Topic,
     measure::{Measure, is_usable},
@@ -41,6 +45,9 @@ impl<'a> Answer<'a> {
         let results = Results::new(topic, &groups);
         let (mut sentences, columns) = match topic {
             Topic::Throughput => results.throughput(),
+            Topic::Peak => results.peak(),
+            Topic::Resilience => results.resilience(),
+            Topic::Locality => results.locality(),
             Topic::Latency => results.latency(),
             Topic::Contention { timeout_ms } => results.contention(timeout_ms),
             Topic::Failover { downtime_ms } => results.failover(downtime_ms),
@@ -55,7 +62,7 @@ impl<'a> Answer<'a> {
                 false => sentences.join(" "),
             },
             rows: results.rows.iter().map(|row| row[0].runs[0]).collect(),
-            columns: results.columns(&columns),
+            columns,
         }
     }
 }
@@ -63,7 +70,7 @@ impl<'a> Answer<'a> {
 /// The title and the figure of a column, and the value of the swept setting at which it is taken.
 type ColumnSpec = (String, Measure, f64);
 /// The sentences of an answer, unless their figures are missing, and its columns.
-type Draft = (Vec<Option<String>>, Vec<ColumnSpec>);
+type Draft = (Vec<Option<String>>, Vec<Column>);
 
 /// The groups of a report, by variant and by the value of the swept setting.
 struct Results<'g, 'a> {
@@ -84,8 +91,8 @@ impl<'g, 'a> Results<'g, 'a> {
         };
         let (mut rows, mut values) = (Vec::<Vec<&RunGroup<'_>>>::new(), Vec::new());
         for group in groups.iter().filter(|group| !group.first().is_baseline()) {
-            let title = group.first().title();
-            match rows.iter_mut().find(|row| row[0].first().title() == title) {
+            let title = row_title(group.first());
+            match rows.iter_mut().find(|row| row_title(row[0].first()) == title) {
                 Some(row) => row.push(group),
                 None => rows.push(vec![group]),
             }
@@ -102,7 +109,7 @@ impl<'g, 'a> Results<'g, 'a> {
         let subject = format!("Writes/s with {}", phrase(self.axis, self.highest_value));
         (
             vec![self.ranking_sentence(&subject, Measure::Goodput, self.representatives())],
-            self.goodput_columns(),
+            self.columns(&self.goodput_columns()),
         )
     }
 
@@ -112,6 +119,7 @@ impl<'g, 'a> Results<'g, 'a> {
             self.columns_at_highest(&[
                 ("write, median", Measure::Write),
                 ("write, p90", Measure::WriteTail),
+                ("write, p99", Measure::WriteP99),
                 ("read, median", Measure::Read),
             ]),
         )
@@ -121,17 +129,16 @@ impl<'g, 'a> Results<'g, 'a> {
         let subject = format!("Writes/s with {}", phrase(self.axis, self.highest_value));
         let livelocked_runs =
             self.rows_with(|group| is_usable(group) && group.livelock_count() > 0);
-        let lacks_backoff =
-            |run: &&Run| run.options.get("backoff").is_some_and(|policy| policy == "none");
         let livelock_subject =
             format!("Livelock with a timeout of {}", short_time(timeout_ms as f64 * 1e3));
-        let livelock_sentence = match livelocked_runs.iter().all(lacks_backoff) {
+        let livelock_sentence = match livelocked_runs.iter().all(|run| lacks_backoff(run)) {
             true if livelocked_runs.is_empty() => None,
             true => Some(format!("{livelock_subject}: only without back-off.")),
             false => self.list_sentence(&livelock_subject, &livelocked_runs),
         };
         let mut columns = self.goodput_columns();
         columns.retain(|(_, _, value)| [self.lowest_value, self.highest_value].contains(value));
+        let mut columns = self.columns(&columns);
         columns.extend(self.columns_at_highest(&[
             (&format!("retries per write with {}", self.highest_value), Measure::Retries),
             (&format!("fairness with {}", self.highest_value), Measure::Fairness),
@@ -151,8 +158,10 @@ impl<'g, 'a> Results<'g, 'a> {
         };
         let min_kills =
             self.groups_at_highest().filter(|group| is_usable(group)).map(count_kills).min();
+        let has_regions = self.groups_at_highest().any(|group| !group.first().regions.is_empty());
+        let scope = if has_regions { " in the region that is served last" } else { "" };
         let outage_subject = format!(
-            "Write outage, median of {}",
+            "Write outage{scope}, median of {}",
             count_with_noun(min_kills.unwrap_or(0) as f64, "kill")
         );
         let in_doubt_subject = format!(
@@ -212,7 +221,7 @@ impl<'g, 'a> Results<'g, 'a> {
             count_with_noun(host_count.max(1) as f64, "machine"),
             shares.join(", ")
         );
-        (vec![(!shares.is_empty()).then_some(sentence)], self.goodput_columns())
+        (vec![(!shares.is_empty()).then_some(sentence)], self.columns(&self.goodput_columns()))
     }
 
     /// Names the rows that lack figures, so that no answer looks complete without them.
@@ -324,11 +333,11 @@ impl<'g, 'a> Results<'g, 'a> {
         self.values.iter().map(spec).collect()
     }
 
-    fn columns_at_highest(&self, columns: &[(&str, Measure)]) -> Vec<ColumnSpec> {
-        columns
+    fn columns_at_highest(&self, columns: &[(&str, Measure)]) -> Vec<Column> {
+        let specs = columns
             .iter()
-            .map(|(title, measure)| ((*title).to_owned(), *measure, self.highest_value))
-            .collect()
+            .map(|(title, measure)| ((*title).to_owned(), *measure, self.highest_value));
+        self.columns(&specs.collect::<Vec<_>>())
     }
 
     fn columns(&self, specs: &[ColumnSpec]) -> Vec<Column> {
@@ -357,7 +366,43 @@ impl<'g, 'a> Results<'g, 'a> {
     }
 }
 
+/// The name of a row: the variant, and any special settings of its load.
+pub(in crate::report) fn row_title(run: &Run) -> String {
+    [vec![run.title()], run.load.phrases()].concat().join(", ")
+}
+
+pub(super) fn lacks_backoff(run: &Run) -> bool {
+    run.options.get("backoff").is_some_and(|policy| policy == "none")
+}
+
+/// The largest finite median of these groups, which gets a full bar.
+pub(super) fn largest(groups: &[Option<&RunGroup<'_>>], measure: Measure) -> f64 {
+    let values = groups.iter().filter_map(|group| measure.median_of((*group)?));
+    values.filter(|value| value.is_finite()).fold(f64::MIN_POSITIVE, f64::max)
+}
+
+impl Column {
+    /// A figure of one group per row.
+    pub(super) fn new(title: &str, groups: &[Option<&RunGroup<'_>>], measure: Measure) -> Self {
+        Self::with_scale(title, groups, measure, largest(groups, measure))
+    }
+
+    pub(super) fn with_scale(
+        title: &str,
+        groups: &[Option<&RunGroup<'_>>],
+        measure: Measure,
+        full_bar_value: f64,
+    ) -> Self {
+        let cells = groups.iter().map(|group| Cell::new(*group, measure, full_bar_value));
+        Self { title: title.to_owned(), cells: cells.collect() }
+    }
+}
+
 impl Cell {
+    pub(super) fn without_bar(text: Option<String>) -> Self {
+        Self { text: text.unwrap_or_else(|| "–".to_owned()), bar_length: f64::NAN }
+    }
+
     fn new(group: Option<&RunGroup<'_>>, measure: Measure, full_bar_value: f64) -> Self {
         let value = group.and_then(|group| measure.median_of(group));
         let text = match (group, value) {

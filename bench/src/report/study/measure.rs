@@ -3,7 +3,7 @@
 use crate::{
     report::{
         group::{RunGroup, THROUGHPUT_SCATTER},
-        model::{FaultReport, Latency, Run, Site},
+        model::{FaultReport, Latency, Outage, Run, Site, SiteOutage},
         number::{decimals, format_rate, micros},
     },
     statistics::median,
@@ -22,10 +22,14 @@ pub(super) enum Measure {
     Fairness,
     Write,
     WriteTail,
+    WriteP99,
     Read,
     /// The mean of the sites' medians. A median of all operations would favor the fast sites, which
     /// complete more of them.
     SiteWrite,
+    /// The mean of the sites' means. A sticky write takes one round trip or two, and a median would
+    /// show only the more frequent case.
+    SiteMeanWrite,
     SiteRead,
     WriteOutage,
     ReadOutage,
@@ -52,11 +56,25 @@ impl Measure {
             Self::Fairness => run.fairness,
             Self::Write => p50(run.writes_us),
             Self::WriteTail => run.writes_us.map(|latency| latency.p90 as f64),
+            Self::WriteP99 => run.writes_us.map(|latency| latency.p99 as f64),
+            Self::SiteMeanWrite => {
+                let sum: Option<f64> =
+                    run.sites.iter().map(|site| Some(site.writes_us?.mean)).sum();
+                sum.map(|sum| sum / run.sites.len() as f64)
+            }
             Self::Read => p50(run.reads_us),
             Self::SiteWrite => mean_over_sites(|site| site.writes_us),
             Self::SiteRead => mean_over_sites(|site| site.reads_us),
-            Self::WriteOutage => return per_fault(|fault| Some(fault.writes?.ms)),
-            Self::ReadOutage => return per_fault(|fault| Some(fault.reads?.ms)),
+            Self::WriteOutage => {
+                return per_fault(|fault| {
+                    Some(longest_outage(fault, |site| site.writes).or(fault.writes)?.ms)
+                });
+            }
+            Self::ReadOutage => {
+                return per_fault(|fault| {
+                    Some(longest_outage(fault, |site| site.reads).or(fault.reads)?.ms)
+                });
+            }
             Self::Recovery => return per_fault(|fault| Some(fault.nodes_ms)),
             // A kill that left nothing in doubt says nothing about blocking.
             Self::InDoubt => {
@@ -79,10 +97,10 @@ impl Measure {
         let median_of = |run: &Run| median(&self.samples(run)).unwrap_or(f64::NAN);
         match self {
             Self::Goodput if candidate.runs.len() == 1 => {
-                candidate.is_ahead_of(rival)
+                candidate.has_more_goodput_than(rival)
                     && rival.is_lower_than(candidate, median_of, SHORT_RUN_SCATTER)
             }
-            Self::Goodput => candidate.is_ahead_of(rival),
+            Self::Goodput => candidate.has_more_goodput_than(rival),
             Self::WriteOutage | Self::InDoubt => {
                 candidate.is_lower_than(rival, median_of, OUTAGE_SCATTER)
             }
@@ -101,6 +119,16 @@ impl Measure {
             _ => micros(value),
         }
     }
+}
+
+/// The outage of the site that was served last. The fault's own figure ends with the first site,
+/// which a failed Paxos node does not affect.
+fn longest_outage(
+    fault: &FaultReport,
+    select: fn(&SiteOutage) -> Option<Outage>,
+) -> Option<Outage> {
+    let length = |outage: &Outage| outage.ms.unwrap_or(f64::INFINITY);
+    fault.sites.iter().filter_map(select).max_by(|a, b| length(a).total_cmp(&length(b)))
 }
 
 /// Whether the figures of a group may be part of an answer.

@@ -1,5 +1,7 @@
 use super::{Experiment, Study, Topic};
-use crate::report::model::{Environment, FaultReport, InDoubt, Latency, Outage, Report, Run, Site};
+use crate::report::model::{
+    Environment, FaultReport, InDoubt, Latency, Outage, Progress, Report, Run, Site, SiteOutage,
+};
 
 fn latency(p50: u64) -> Option<Latency> {
     Some(Latency { p50, ..Latency::default() })
@@ -120,4 +122,147 @@ fn regions_count_equally_and_the_answer_names_the_leaders_region() {
     let study = Study::new("study", &experiments);
     assert!(study.to_text().contains("leader in <b>: raft 110 ms."));
     assert!(study.to_html().contains("leader in &lt;b&gt;"));
+}
+
+fn sustained(variant: &str, clients: u32, throughput_ops: f64) -> Run {
+    Run { clients, throughput_ops, sustained: true, ..run(variant, |_| {}) }
+}
+
+#[test]
+fn a_peak_comes_from_full_runs_and_needs_a_valid_run_with_twice_the_clients() {
+    let answer_with = |doubled| {
+        let lucky_probe = run("raft", |run| run.throughput_ops = 900.0);
+        answer(Topic::Peak, [lucky_probe, sustained("raft", 256, 500.0), doubled])
+    };
+    let mut doubled = sustained("raft", 512, 540.0);
+    assert_eq!(
+        answer_with(doubled.clone()),
+        "Peak writes/s: raft 500. Twice the clients gain at most 10 %."
+    );
+    doubled.verdict.valid = false;
+    for doubled in [doubled, sustained("raft", 512, 560.0)] {
+        assert!(answer_with(doubled).contains("May do more with more clients: raft."));
+    }
+}
+
+#[test]
+fn resilience_leaves_out_the_failover_and_does_not_take_invalid_for_stopped() {
+    let paused = |name, operations: [u64; 3], is_valid| {
+        run(name, |run| {
+            run.seconds = 3.0;
+            run.condition = Some("paused".into());
+            run.faults = vec![FaultReport::default()];
+            run.progress = Some(Progress { step_ms: 1_000, operations: operations.into() });
+            run.verdict.valid = is_valid;
+        })
+    };
+    let healthy_runs = ["raft", "twophase", "paxos"].map(|name| run(name, |_| {}));
+    let paused_runs = [
+        paused("raft", [50, 0, 900], true),
+        paused("twophase", [50, 0, 0], true),
+        paused("paxos", [0; 3], false),
+    ];
+    let experiment = experiment(Topic::Resilience, healthy_runs.into_iter().chain(paused_runs));
+    let answer = experiment.answer().unwrap();
+    assert!(answer.columns[1].cells.iter().map(|cell| &cell.text).eq(["90 %", "0 %", "invalid"]));
+    assert_eq!(
+        answer.text,
+        "Serving under every condition: raft. Stopped: twophase (paused). Invalid runs: paxos."
+    );
+}
+
+fn at_sites(variant: &str, means_ms: &[f64]) -> Run {
+    let site = |ms: &f64| {
+        let latency = Some(Latency { mean: ms * 1e3, ..Latency::default() });
+        Site { latency_us: latency, writes_us: latency, ..Site::default() }
+    };
+    run(variant, |run| {
+        run.sites = means_ms.iter().map(site).collect();
+        run.throughput_ops = means_ms.iter().map(|ms| 1e3 / ms).sum();
+    })
+}
+
+#[test]
+fn the_fastest_site_does_not_decide_the_rank() {
+    let runs = [at_sites("raft", &[1.0, 200.0, 249.0]), at_sites("paxos", &[100.0; 3])];
+    let sentence = &experiment(Topic::Regions, runs).report.conclusions()[0];
+    assert!(sentence.starts_with("paxos (100.00 ms as the mean of the sites) leads"), "{sentence}");
+    assert!(sentence.contains("factor of 1.50"), "{sentence}");
+}
+
+#[test]
+fn locality_names_the_shares_between_which_sticky_paxos_overtakes() {
+    for (leader_ms, expected) in [
+        (175.0, "overtakes raft (175 ms) between 50 % (220 ms) and 90 % (160 ms)."),
+        (100.0, "is behind raft (100 ms) even at 90 % (160 ms)."),
+        (300.0, "is ahead of raft (300 ms) already at 50 % (220 ms)."),
+    ] {
+        let sticky_runs = [(0.5, 220.0), (0.9, 160.0)].map(|(share, ms)| {
+            let mut run = at_sites("paxos:sticky=on", &[ms]);
+            run.load.site_keys = Some(share);
+            run
+        });
+        let text = answer(
+            Topic::Locality,
+            sticky_runs.into_iter().chain([at_sites("raft", &[leader_ms])]),
+        );
+        assert!(text.ends_with(expected), "{text}");
+    }
+}
+
+#[test]
+fn the_terminal_warns_of_sticky_paxos_that_was_measured_cold() {
+    let text = |keys| {
+        let mut run = Run { keys, warmup_s: 2.0, ..at_sites("paxos:sticky=on", &[100.0]) };
+        run.add_caveats(0.0);
+        Study::new("study", &[experiment(Topic::Latency, [run.clone(), run])]).to_text()
+    };
+    assert_eq!(text(10_000).matches("warning: first writes").count(), 1);
+    assert!(!text(100).contains("warning"));
+}
+
+#[test]
+fn a_failover_across_regions_lasts_until_the_last_site_is_served() {
+    let outage = |ms| Some(Outage { ms: Some(ms) });
+    let sites = [100.0, 700.0].map(|ms| SiteOutage {
+        name: String::new(),
+        writes: outage(ms),
+        reads: None,
+    });
+    let fault =
+        FaultReport { writes: outage(100.0), sites: sites.into(), ..FaultReport::default() };
+    let runs = [run("paxos", |run| run.faults = vec![fault])];
+    assert!(answer(Topic::Failover { downtime_ms: 1_500 }, runs).ends_with("paxos 700 ms."));
+}
+
+#[test]
+fn the_overview_fits_a_terminal_and_survives_the_json_of_a_report() {
+    let names = ["paxos", "multipaxos", "raft", "twophase", "threephase:mode=quorum"];
+    let peaks =
+        names.into_iter().flat_map(|name| [256, 512].map(|clients| sustained(name, clients, 1e6)));
+    let timed = |name, p50| run(name, |run| run.writes_us = latency(p50));
+    let livelock =
+        Run { livelocked: true, throughput_ops: 0.0, ..run("paxos:backoff=none", |_| {}) };
+    let leader = run("raft", |run| run.per_operation.retries = Some(0.0));
+    let experiments = [
+        experiment(Topic::Peak, peaks),
+        experiment(Topic::Latency, [timed("paxos:sticky=on", 400), timed("paxos", 800)]),
+        experiment(
+            Topic::Contention { timeout_ms: 2_000 },
+            [livelock, run("paxos", |_| {}), leader],
+        ),
+    ];
+    let overview = Study::new("study", &experiments).overview().unwrap();
+    let rows: Vec<_> = super::rows(&overview.answer()).collect();
+    assert_eq!(rows[0], ["paxos", "1 000 000", "800 µs", "0 µs", "1 000", "0 (livelock)"]);
+    assert_eq!([&rows[1][5], &rows[2][5]], ["–", "needs none"]);
+    let text = overview.to_text();
+    assert!(
+        text.lines().count() <= 20 && text.lines().all(|line| line.chars().count() <= 100),
+        "{text}"
+    );
+    let report = Report { overview: Some(Box::new(overview)), ..experiments[1].report.clone() };
+    let report: Report = serde_json::from_str(&report.to_json()).unwrap();
+    assert!(report.to_text().starts_with(&text));
+    assert_eq!(report.to_html().split("<details>").next().unwrap().matches("<svg").count(), 3);
 }

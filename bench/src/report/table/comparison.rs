@@ -68,7 +68,7 @@ pub(super) fn comparison_table(groups: &[RunGroup<'_>]) -> String {
     let key_column_count = columns.iter().take_while(|column| !column.is_measurement).count();
     let mut layout = Layout::new(header, key_column_count, rows);
     layout.secondary_columns = &[
-        &["messages/op", "syncs/op", "CPU/op"],
+        &["messages/op", "syncs/op", "CPU/op", "clients' CPU"],
         &["p99.9", "max"],
         &["read p50", "write p50", "service p99", "not done"],
     ];
@@ -102,7 +102,7 @@ const fn measurement_column(name: &'static str, select: fn(&RunGroup<'_>) -> Str
     Column { name, is_measurement: true, select, visibility: Visibility::Always }
 }
 
-const COLUMNS: [Column; 18] = [
+const COLUMNS: [Column; 19] = [
     Column {
         name: "algorithm",
         is_measurement: false,
@@ -163,6 +163,12 @@ const COLUMNS: [Column; 18] = [
     measurement_column("messages/op", |group| decimals(group.cost(|cost| cost.messages), 2)),
     measurement_column("syncs/op", |group| decimals(group.cost(|cost| cost.syncs), 3)),
     measurement_column("CPU/op", |group| micros(group.cost(|cost| cost.cpu_us))),
+    Column {
+        name: "clients' CPU",
+        is_measurement: true,
+        select: |group| group.generator_cpu_text().unwrap_or_default(),
+        visibility: Visibility::WhenAnyRowHasValue,
+    },
     Column {
         name: "outage",
         is_measurement: true,
