@@ -128,6 +128,8 @@ fn compare_reports(
     section_count: usize,
     flags: &CompareFlags,
 ) -> Option<u8> {
+    let first_report = &without_unsearched_loads(first_report, second_report);
+    let second_report = &without_unsearched_loads(second_report, first_report);
     let comparison = Diff::between_sections(first_report, second_report, section_count);
     crate::output::show!("{}", comparison.render());
     let regions = [first_report, second_report].map(Report::region_lines);
@@ -167,6 +169,19 @@ fn compare_reports(
         );
     }
     Some(status)
+}
+
+/// Two searches for the peak may stop at different numbers of clients, so a load that the other
+/// search did not reach is not a missing row.
+fn without_unsearched_loads(report: &Report, other: &Report) -> Report {
+    let mut report = report.clone();
+    report.runs.retain(|run| {
+        let counterparts =
+            || other.runs.iter().filter(|counterpart| counterpart.title() == run.title());
+        !counterparts().any(|counterpart| counterpart.sustained)
+            || counterparts().any(|counterpart| counterpart.clients == run.clients)
+    });
+    report
 }
 
 /// Warns about differences in flags and environment that the comparison does not account for, and
@@ -240,6 +255,17 @@ mod tests {
         let joined = "cargo xtask cluster --payload 64\ncargo xtask cluster --payload 1KiB";
         let other = "cargo xtask cluster --payload 1KiB\ncargo xtask cluster --payload 64";
         assert_eq!(different_flags(joined, other), BTreeSet::new());
+    }
+
+    #[test]
+    fn only_a_search_for_the_peak_may_lack_a_load() {
+        let report: Report =
+            serde_json::from_str(include_str!("../../bench/testdata/report.json")).unwrap();
+        let mut other = report.clone();
+        other.runs[0].clients /= 2;
+        assert_eq!(without_unsearched_loads(&report, &other).runs.len(), report.runs.len());
+        other.runs[0].sustained = true;
+        assert_eq!(without_unsearched_loads(&report, &other).runs.len(), report.runs.len() - 1);
     }
 
     #[test]

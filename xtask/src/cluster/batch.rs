@@ -1,9 +1,10 @@
 //! `cluster` command lines as a library call, for `study`.
 
 use super::{
-    clusters_dir, directories, environment_of, execute_job,
+    clusters_dir, directories, environment_of, execute_job, has_failed,
     hosts::{Hosts, Spec},
     measure::Job,
+    peak::{self, PeakSearch},
     plan::{self, Plan},
     prediction,
 };
@@ -15,14 +16,23 @@ use crate::{
     quoted::quoted,
     variant::Defaults,
 };
-use bench::report::model::Report;
-use consensus_core::Algorithm as _;
+use bench::report::model::{Report, Run};
+use consensus_core::{Algorithm as _, Contract};
 use std::time::Duration;
+
+/// One `cluster` command of a batch.
+pub(crate) struct ClusterCommand {
+    pub(crate) arguments: Vec<String>,
+    /// The name of the adverse condition that the arguments create, if any.
+    pub(crate) condition: Option<&'static str>,
+}
 
 /// The planned runs of one report, without baselines.
 pub(crate) struct Batch {
     /// One line for each `cluster` command.
     pub(crate) command: String,
+    /// Runs only the plans that this search chooses.
+    pub(crate) peak_search: Option<PeakSearch>,
     plans: Vec<Plan>,
     catalogue: Catalogue,
 }
@@ -33,35 +43,40 @@ impl Batch {
     /// # Errors
     /// A refusal if the arguments are invalid.
     pub(crate) fn new(
-        commands: &[Vec<String>],
+        commands: &[ClusterCommand],
         hosts: &[Spec],
         seed: u64,
         catalogue: Catalogue,
     ) -> anyhow::Result<Self> {
         let (mut lines, mut plans) = (Vec::new(), Vec::new());
-        for arguments in commands {
+        for ClusterCommand { arguments, condition } in commands {
             let quoted_args: Vec<_> = arguments.iter().map(|word| quoted(word)).collect();
             lines.push(format!("cargo xtask cluster {} --seed {seed}", quoted_args.join(" ")));
             let flags = parse_flags(arguments)?;
             let variants = catalogue.variants(&flags.algorithm, Defaults::Drop)?;
             let mut command_plans = plan::build_plans(&flags, &variants, &[], hosts, seed)?;
             plan::validate(&mut command_plans, &flags, catalogue)?;
-            plans.extend(command_plans);
+            plans.extend(
+                command_plans.into_iter().map(|plan| Plan { condition: *condition, ..plan }),
+            );
         }
         // Interleave the repetitions of different commands too.
         plans.sort_by_key(|plan| plan.repetition);
         for plan in &mut plans {
             plan.measures_idle = false;
+            plan.is_quiet = true;
         }
-        Ok(Self { command: lines.join("\n"), plans, catalogue })
+        Ok(Self { command: lines.join("\n"), peak_search: None, plans, catalogue })
     }
 
     /// The regions of `--regions` and `--nodes-at` among `arguments`, as items of a new `--nodes-at`
-    /// that starts with the best region for a leader.
+    /// that starts with the best region for a leader, and the longest round trip between them.
     ///
     /// # Errors
     /// A refusal if the regions are invalid.
-    pub(crate) fn best_region_first(arguments: &[String]) -> anyhow::Result<Vec<String>> {
+    pub(crate) fn best_region_first(
+        arguments: &[String],
+    ) -> anyhow::Result<(Vec<String>, Duration)> {
         let flags = parse_flags(arguments)?;
         let plan = &plan::build_plans(&flags, &[raft::Raft::NAME], &[], &[], 0)?[0];
         let region_names = plan.links.region_names();
@@ -73,7 +88,7 @@ impl Batch {
         let best_region = prediction::best_leader(plan).map(|best_region| best_region.region);
         let best_index = region_names.iter().position(|name| Some(name) == best_region.as_ref());
         region_items[..=best_index.unwrap_or(0)].rotate_right(1);
-        Ok(region_items)
+        Ok((region_items, plan.links.round_trip_max()))
     }
 
     /// Checks that this machine can store the nodes' files, and without `hosts` their logs.
@@ -94,26 +109,48 @@ impl Batch {
         self.plans.iter().map(|plan| plan.window.end()).sum()
     }
 
-    /// Executes the runs, and prints a line for each. `progress_prefix` returns the prefix of that line.
-    pub(crate) async fn run(
-        &self,
-        hosts: &Hosts,
-        mut progress_prefix: impl FnMut() -> String,
-    ) -> Report {
+    /// Executes the runs, and passes each finished one to `on_run`.
+    pub(crate) async fn run(&self, hosts: &Hosts, on_run: impl Fn(&Run)) -> Report {
         let environment = environment_of(&self.plans, hosts);
-        let (parent_dir, mut runs) = (clusters_dir(), Vec::new());
-        for plan in &self.plans {
-            let job = Job { plan, catalogue: self.catalogue, hosts, parent_dir: &parent_dir };
-            let (run, error) = execute_job(&job).await;
-            match error {
-                None => eshowln!("{} {}", progress_prefix(), run.preview()),
-                Some(error) => {
-                    eshowln!("{} error: {}: {}", progress_prefix(), plan.title(), one_line(&error))
-                }
+        let takes_snapshots =
+            |plan: &Plan| self.catalogue.contract(&plan.name) == Contract::ReplicatedLog;
+        let mut runs = Vec::new();
+        loop {
+            let plans = match self.peak_search {
+                Some(search) => search.next_plans(&self.plans, &runs, takes_snapshots),
+                None => self.plans[runs.len()..].to_vec(),
+            };
+            if plans.is_empty() {
+                break;
             }
-            runs.push(run);
+            for plan in &plans {
+                let run = self.execute(plan, hosts).await;
+                on_run(&run);
+                runs.push(run);
+            }
         }
+        peak::remove_superseded_probes(&mut runs);
         Report::new(self.command.clone(), environment, runs)
+    }
+
+    /// Executes one run. One invalid run voids all its repetitions, so a disturbed measurement is
+    /// repeated once, with a warning. A failure of the cluster is a result, and is not repeated.
+    async fn execute(&self, plan: &Plan, hosts: &Hosts) -> Run {
+        let parent_dir = clusters_dir();
+        let job = Job { plan, catalogue: self.catalogue, hosts, parent_dir: &parent_dir };
+        let (mut run, mut error) = execute_job(&job).await;
+        if let Some(defect) = run.defect.clone().filter(|_| !has_failed(&run)) {
+            (run, error) = execute_job(&job).await;
+            run.verdict
+                .reasons
+                .push(format!("repeated: the first attempt was invalid: {}", defect.reason));
+        }
+        if let Some(error) = error {
+            eshowln!("error: {}: {}", plan.title(), one_line(&error));
+        } else if has_failed(&run) {
+            eshowln!("problem: {}: {}", plan.title(), run.verdict.reasons.join("; "));
+        }
+        run
     }
 }
 

@@ -322,6 +322,8 @@ fn settings_only_run(plan: &Plan, contract: Contract) -> model::Run {
     run.keys = plan.workload.keys;
     run.zipf = plan.workload.zipf;
     run.preloaded = plan.preloads_keys;
+    run.condition = plan.condition.map(str::to_owned);
+    run.sustained = plan.is_sustained;
     run.load.participants = plan.participant_count;
     run.load.site_keys = Some(plan.site_keys).filter(|share| *share > 0.0);
     // Transfers between nodes read nothing, whatever `--read-ratio` says.

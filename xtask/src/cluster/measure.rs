@@ -6,6 +6,7 @@ use super::{
     directory::is_in_memory,
     fault::{FaultEvent, FaultInjector},
     figures::{Observations, build_run_report},
+    generator_cpu::{self, CpuSample},
     hosts::Hosts,
     idle, leaders,
     load::{self, ClientRecords, Connections, Load, LoadSpec, remote::Generators},
@@ -19,7 +20,7 @@ use crate::{algorithms::Catalogue, flags::Durability, interrupt, progress::Progr
 use anyhow::{Context as _, anyhow};
 use bench::{baseline::Baseline, report::model};
 use consensus_core::Contract;
-use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io::IsTerminal as _, path::Path, sync::Arc, time::Duration};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, sleep_until},
@@ -70,7 +71,7 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
     if (plan.preloads_keys || load::is_needed(&load))
         && Baseline::named(&plan.name) != Some(Baseline::Echo)
     {
-        let preload_result = preload_keys(&load, &plan.title()).await;
+        let preload_result = preload_keys(&load, plan).await;
         // A crashed node's error is more informative than those of its clients.
         preload_result.map_err(|error| nodes.unexpected_exit().unwrap_or(error))?;
     }
@@ -98,6 +99,7 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
         costs_after,
         election_count,
         leader_warning,
+        generator_cpu,
     } = run_window(plan, &load, &mut nodes, injector).await?;
     drain(&mut client_tasks, &mut nodes, &injector).await?;
     generators.collect(&load).await?;
@@ -136,6 +138,9 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
         idle_cores,
     };
     let mut run = build_run_report(plan, &records, observations, &costs_before, &costs_after);
+    run.generator_cpu = generator_cpu.filter(|_| run.has_figures());
+    let generator_warning = generator_cpu::warning(&run);
+    run.verdict.reasons.extend(generator_warning);
     if let Some(disconnection) = disconnection {
         run.invalidate(model::DefectKind::Disconnected, disconnection);
     }
@@ -251,12 +256,41 @@ async fn check_records(
     check_task.await
 }
 
+/// The progress of one phase of a run. A quiet run shows at most a bar, which disappears.
+struct PhaseProgress {
+    progress: Option<Progress>,
+    is_quiet: bool,
+}
+
+impl PhaseProgress {
+    fn new(plan: &Plan, label: String, total_steps: u64, unit: &str) -> Self {
+        let is_shown = !plan.is_quiet || std::io::stderr().is_terminal();
+        Self {
+            progress: is_shown.then(|| Progress::new(label, total_steps, unit)),
+            is_quiet: plan.is_quiet,
+        }
+    }
+
+    fn set_position(&mut self, position: u64) {
+        if let Some(progress) = &mut self.progress {
+            progress.at(position, "");
+        }
+    }
+
+    fn end(self, message: &str) {
+        if let Some(progress) = self.progress.filter(|_| !self.is_quiet) {
+            progress.end(message);
+        }
+    }
+}
+
 /// Preloads the keys, and shows progress.
-async fn preload_keys(load: &Arc<Load<Connections>>, title: &str) -> anyhow::Result<()> {
+async fn preload_keys(load: &Arc<Load<Connections>>, plan: &Plan) -> anyhow::Result<()> {
     let key_count = load.workload.keys;
-    let mut progress = Progress::new(format!("{title}, preloading keys"), key_count, "keys");
+    let mut progress =
+        PhaseProgress::new(plan, format!("{}, preloading keys", plan.title()), key_count, "keys");
     let started_at = Instant::now();
-    load::fill(load, &mut |keys_written| progress.at(keys_written, "")).await?;
+    load::fill(load, &mut |keys_written| progress.set_position(keys_written)).await?;
     progress.end(&format!(
         "{key_count} keys written in {:.1} s, before anything is measured",
         started_at.elapsed().as_secs_f64()
@@ -322,6 +356,7 @@ struct WindowResults {
     election_count: Option<u64>,
     /// A warning if the leader was not on the same node as in other runs.
     leader_warning: Option<String>,
+    generator_cpu: Option<model::GeneratorCpu>,
 }
 
 /// Runs for the whole window: reads the counters at its edges, and injects faults in between.
@@ -333,13 +368,15 @@ async fn run_window(
 ) -> anyhow::Result<WindowResults> {
     let window_start = load.began + plan.window.warmup;
     let window_end = load.began + plan.window.end();
-    let mut progress = Progress::new(
+    let mut progress = PhaseProgress::new(
+        plan,
         plan.title(),
         plan.window.end().as_millis().try_into().unwrap_or(u64::MAX),
         "ms",
     );
     monitor_until(load, nodes, &injector, &mut progress, window_start).await?;
     let costs_before = nodes.costs().await;
+    let cpu_before = CpuSample::now().await;
     let is_fault_free = plan.faults.faults.is_empty();
     let rounds_before = match is_fault_free {
         true => Some(nodes.election_rounds(plan.group_count).await),
@@ -404,6 +441,7 @@ async fn run_window(
     }
     monitor_until(load, nodes, &injector, &mut progress, window_end).await?;
     let costs_after = nodes.costs().await;
+    let generator_cpu = cpu_before.usage_since(plan, &costs_before, &costs_after).await;
     let election_count = match rounds_before {
         Some(rounds_before) => {
             let rounds_after = nodes.election_rounds(plan.group_count).await;
@@ -420,6 +458,7 @@ async fn run_window(
         costs_after,
         election_count,
         leader_warning,
+        generator_cpu,
     })
 }
 
@@ -443,7 +482,7 @@ async fn monitor_until(
     load: &Arc<Load<Connections>>,
     nodes: &mut Nodes,
     injector: &FaultInjector,
-    progress: &mut Progress,
+    progress: &mut PhaseProgress,
     deadline: Instant,
 ) -> anyhow::Result<()> {
     while Instant::now() < deadline {
@@ -451,7 +490,7 @@ async fn monitor_until(
         check_processes(nodes, injector)?;
         load.backlog.check()?;
         let elapsed = load.now().as_millis();
-        progress.at(elapsed.try_into().unwrap_or(u64::MAX), "");
+        progress.set_position(elapsed.try_into().unwrap_or(u64::MAX));
     }
     Ok(())
 }

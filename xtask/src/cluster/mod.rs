@@ -9,7 +9,7 @@ mod directories;
 mod directory;
 mod fault;
 mod figures;
-mod first_look;
+mod generator_cpu;
 mod history;
 mod hosts;
 mod idle;
@@ -21,6 +21,7 @@ mod measure;
 mod neighbours;
 mod node_file;
 mod nodes;
+mod peak;
 mod plan;
 mod prediction;
 mod program;
@@ -38,10 +39,11 @@ use crate::{
     exit_status::{DONE, FAILED, one_line, refused},
     flags::{ClusterFlags, Durability},
     interrupt,
+    study::overview,
     variant::Defaults,
 };
 use anyhow::Context as _;
-pub(crate) use batch::Batch;
+pub(crate) use batch::{Batch, ClusterCommand};
 use bench::{
     baseline::Baseline,
     report::{
@@ -54,6 +56,7 @@ pub(crate) use directories::{
     source_tree_in_use, target_dir,
 };
 pub(crate) use load::remote::command as generate_load;
+pub(crate) use peak::PeakSearch;
 
 pub(crate) use hosts::{Hosts, OpenShells, Spec as HostSpec, read as read_hosts};
 use lower_bound::SyncProbe;
@@ -83,6 +86,10 @@ pub(crate) fn command(flags: &ClusterFlags, catalogue: Catalogue) -> anyhow::Res
     if rounds::is_default(&command_line()) {
         plans = rounds::split(plans, |name| catalogue.contract(name));
     }
+    let has_overview = overview::is_requested(&command_line());
+    for plan in &mut plans {
+        plan.is_quiet = has_overview;
+    }
     if let Some(file) = &flags.history {
         history::assign_files(&mut plans, file, |name| catalogue.contract(name))?;
     }
@@ -111,7 +118,7 @@ pub(crate) fn command(flags: &ClusterFlags, catalogue: Catalogue) -> anyhow::Res
     let shells = OpenShells::default();
     let run_future = async {
         let hosts = Hosts::open(&host_specs, &flags.ssh, &shells).await?;
-        let run_set = RunSet { flags, catalogue, plans: &plans, hosts: &hosts };
+        let run_set = RunSet { flags, catalogue, plans: &plans, hosts: &hosts, has_overview };
         run_all(&run_set, seed, &directory.path).await
     };
     // The shells remove directories and processes on other machines, after a Ctrl-C too.
@@ -199,6 +206,8 @@ struct RunSet<'a> {
     catalogue: Catalogue,
     plans: &'a [Plan],
     hosts: &'a Hosts,
+    /// Whether the table of throughput, commit latency and livelock replaces that of the plans.
+    has_overview: bool,
 }
 
 impl<'a> RunSet<'a> {
@@ -213,14 +222,26 @@ async fn run_all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::R
     let parent_dir = clusters_dir();
     // Capture this first: the source tree may change during the runs.
     let environment = environment_of(plans, hosts);
+    let mut status = DONE;
+    let mut overview = None;
+    if run_set.has_overview {
+        let measured = overview::measure(seed, catalogue).await?;
+        if measured.runs().any(has_failed) {
+            status = FAILED;
+        }
+        if !flags.json {
+            crate::output::show!("{}", measured.to_text());
+        }
+        crate::output::eshowln!("measuring costs and baselines for the report, for another minute");
+        overview = Some(Box::new(measured));
+    }
     let build_report = |runs, searches| {
         let mut report =
             Report::new(directories::command_line_with_seed(seed), environment.clone(), runs);
         report.searches = searches;
+        report.overview.clone_from(&overview);
         report
     };
-    let mut needs_first_look = first_look::should_show(&parent_dir);
-    let mut status = DONE;
     let (mut runs, mut sync_times, mut searches) = (Vec::new(), Vec::new(), Vec::new());
     // With one client nothing queues, so latency above the lower bound is the cost of our code.
     let has_lower_bounds = flags.clients[..] == [1]
@@ -231,10 +252,6 @@ async fn run_all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::R
     for plan in plans {
         if !runs.is_empty() {
             partial_report.save(&build_report(runs.clone(), searches.clone()));
-        }
-        if needs_first_look && plan.repetition > 0 {
-            first_look::show(&build_report(runs.clone(), Vec::new()));
-            needs_first_look = false;
         }
         let probe = has_lower_bounds.then(|| SyncProbe::start(&parent_dir));
         let job = run_set.job(plan, &parent_dir);
@@ -257,9 +274,9 @@ async fn run_all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::R
         // If there is an error, the last run was aborted.
         let completed_count = plan_runs.len() - usize::from(error.is_some());
         for run in &plan_runs[..completed_count] {
-            if !flags.json {
+            if !flags.json && !plan.is_quiet {
                 crate::output::eshowln!("{}", run.preview());
-            } else if has_failed(run) {
+            } else if has_failed(run) || (plan.is_quiet && !run.verdict.valid) {
                 // A script that stops on the exit status never shows the JSON.
                 let reasons = run.verdict.reasons.join("; ");
                 crate::output::eshowln!("problem: {}: {reasons}", plan.title());
@@ -277,7 +294,7 @@ async fn run_all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::R
     let write_result = report.write(directory);
     if flags.json {
         crate::output::show!("{}", report.to_json());
-    } else {
+    } else if overview.is_none() || write_result.is_err() {
         crate::output::show!("{}", report.to_text());
     }
     write_result?;

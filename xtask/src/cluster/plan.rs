@@ -108,6 +108,12 @@ pub(crate) struct Plan {
     pub(crate) measures_idle: bool,
     /// Whether every key is written before the run, even if none is read.
     pub(crate) preloads_keys: bool,
+    /// Whether the run leaves no lines on standard error unless it fails.
+    pub(crate) is_quiet: bool,
+    /// In a study of resilience, the name of the adverse condition.
+    pub(crate) condition: Option<&'static str>,
+    /// In a search for the peak throughput, whether this is a full run and not a probe.
+    pub(crate) is_sustained: bool,
 }
 
 impl Plan {
@@ -536,6 +542,9 @@ fn build_template(
         placement: Hosts::placement(hosts),
         measures_idle: true,
         preloads_keys: false,
+        is_quiet: false,
+        condition: None,
+        is_sustained: false,
     };
     if plan.has_remote_clients() && (plan.checks_history || flags.history.is_some()) {
         return Err(refusal(

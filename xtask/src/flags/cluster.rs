@@ -13,6 +13,8 @@ use std::{path::PathBuf, time::Duration};
 /// `--nodes`, `--clients`, `--proposers`, `--keys`, `--zipf`, `--payload` and `--read-ratio` take lists, such
 /// as `3,5,7`. Every combination is measured, and the swept setting is the axis of the report's charts.
 ///
+/// Without flags, it prints one table of throughput, commit latency and goodput on a hot key.
+///
 /// With no flags other than `--algorithm`, `--seed`, `--out` and `--json`, the algorithms run in five
 /// interleaved rounds of 1.5 s. Otherwise `--duration`, `--warmup` and `--repeat` apply.
 ///

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 /// Answers prepared questions with measurements on real nodes, and writes one page.
 ///
-/// Each study is a `cluster` command, which the page shows so that you can adapt it. All six take
+/// Each study is a `cluster` command, which the page shows so that you can adapt it. Together they take
 /// about a quarter of an hour.
 ///
 /// Answers and their figures go to standard output, progress and the path of the page to standard
@@ -31,8 +31,8 @@ pub(crate) struct StudyFlags {
     #[arg(long, value_name = "COMMAND", default_value = "ssh", requires = "hosts")]
     pub(crate) ssh: String,
 
-    /// Round-trip times for the study `regions`, as for `cluster --regions` [default: `aws5`, or the
-    /// real distances between `--hosts`]
+    /// Round-trip times for `regions`, `locality` and `failover`, as for `cluster --regions`
+    /// [default: `aws5`, or the real distances between `--hosts`; `failover` has short links]
     #[arg(long, value_name = "FILE")]
     pub(crate) regions: Option<PathBuf>,
 
@@ -40,8 +40,8 @@ pub(crate) struct StudyFlags {
     #[arg(id = "nodes_at", long = "nodes-at", value_name = "LIST")]
     pub(crate) node_regions: Option<String>,
 
-    /// How long a client waits for a response [default: 2000 in `contention`, otherwise as for
-    /// `cluster`]
+    /// How long a client waits for a response [default: 2000 in `contention`, 5000 in `throughput`,
+    /// otherwise as for `cluster`]
     #[arg(id = "timeout", long = "timeout", value_name = "MS", value_parser = value::milliseconds)]
     pub(crate) timeout_ms: Option<u64>,
 
@@ -73,10 +73,17 @@ pub(crate) struct StudyFlags {
     pub(crate) json: bool,
 }
 
+impl StudyFlags {
+    /// Whether the user chose regions.
+    pub(crate) const fn names_regions(&self) -> bool {
+        self.regions.is_some() || self.node_regions.is_some()
+    }
+}
+
 /// A prepared question.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum, Debug)]
 pub(crate) enum Study {
-    /// Operations per second as clients are added
+    /// The sustained peak of writes per second, and latency as clients are added
     Throughput,
     /// Latency of a single client's writes and reads
     Latency,
@@ -84,8 +91,12 @@ pub(crate) enum Study {
     Contention,
     /// Outages and transactions in doubt after the leader is killed
     Failover,
+    /// The share of the healthy rate with a slow disk, a failed node or bad links
+    Resilience,
     /// Latency in each region
     Regions,
+    /// The share of site-local keys from which sticky Paxos is faster than a leader
+    Locality,
     /// The cost of 3, 5 and 7 nodes
     Size,
 }

@@ -1,5 +1,6 @@
 //! `cargo xtask study`: answers prepared questions with `cluster` measurements, on one page.
 
+pub(crate) mod overview;
 mod questions;
 
 use crate::{
@@ -13,13 +14,22 @@ use crate::{
 };
 use bench::report::{
     self,
-    study::{Experiment, Study},
+    model::Run,
+    study::{Experiment, Study, Topic},
 };
-use questions::{QUESTIONS, Question};
+use questions::{LOOPBACK_CONTENTION, Placement, QUESTIONS, Question};
 use std::{path::Path, time::Instant};
 
 const PAGE_FILE: &str = "study.html";
 const JSON_FILE: &str = "study.json";
+const OVERVIEW_FILE: &str = "overview.svg";
+
+/// A question with its planned runs.
+struct Section {
+    question: &'static Question,
+    topic: Topic,
+    batch: Batch,
+}
 
 /// Runs `study`.
 pub(crate) fn command(flags: &StudyFlags, catalogue: Catalogue) -> anyhow::Result<u8> {
@@ -51,52 +61,95 @@ fn plan_batches(
     hosts: &[HostSpec],
     seed: u64,
     catalogue: Catalogue,
-) -> anyhow::Result<Vec<(&'static Question, Batch)>> {
-    let is_selected = |q: &&Question| flags.names.is_empty() || flags.names.contains(&q.study);
+) -> anyhow::Result<Vec<Section>> {
+    let is_selected = |q: &&Question| {
+        flags.names.contains(&q.study)
+            || (flags.names.is_empty() && q.name != LOOPBACK_CONTENTION.name)
+    };
     let selected_variants = catalogue.variants(&flags.algorithm, Defaults::Keep)?;
     let (mut batches, mut skipped_names) = (Vec::new(), Vec::new());
     for question in QUESTIONS.iter().filter(is_selected) {
-        match &question.commands(flags, &selected_variants, hosts.len())?[..] {
-            [] => skipped_names.push(question.name),
-            commands => batches.push((question, Batch::new(commands, hosts, seed, catalogue)?)),
+        let placement = if question.uses_regions(flags) {
+            Placement::in_regions(flags, hosts.len())?
+        } else {
+            Placement::default()
+        };
+        let commands = question.commands(flags, &selected_variants, &placement);
+        if commands.is_empty() {
+            skipped_names.push(question.name);
+            continue;
         }
+        let mut batch = Batch::new(&commands, hosts, seed, catalogue)?;
+        batch.peak_search = question.peak_search(flags);
+        batches.push(Section { question, topic: question.topic(flags, &placement), batch });
     }
-    let skipped_note =
-        format!("`{}` has no rows for --algorithm {}", skipped_names.join(","), flags.algorithm);
+    let skipped_note = format!(
+        "`{}` has nothing to compare for --algorithm {}",
+        skipped_names.join(","),
+        flags.algorithm
+    );
     if batches.is_empty() {
         return Err(refusal(format!("{skipped_note}; choose another study or algorithm")));
     }
     if !skipped_names.is_empty() {
         eshowln!("{skipped_note}, and is left out");
     }
+    if let Some(warning) = unused_regions_warning(flags, &batches) {
+        eshowln!("{warning}");
+    }
     Ok(batches)
 }
 
+fn unused_regions_warning(flags: &StudyFlags, sections: &[Section]) -> Option<String> {
+    let questions = sections.iter().map(|section| section.question);
+    let names: Vec<_> = questions
+        .filter(|question| !question.uses_regions(flags))
+        .map(|question| question.name)
+        .collect();
+    (flags.names_regions() && !names.is_empty())
+        .then(|| format!("warning: --regions and --nodes-at do not apply to {}", names.join(", ")))
+}
+
 async fn run(
-    batches: &[(&Question, Batch)],
+    batches: &[Section],
     hosts: &Hosts,
     command: &str,
     directory: &Path,
     flags: &StudyFlags,
 ) -> anyhow::Result<u8> {
-    let total_runs: usize = batches.iter().map(|(_, batch)| batch.run_count()).sum();
-    let (started_at, mut run_number, mut sections) = (Instant::now(), 0, Vec::new());
+    let started_at = Instant::now();
+    let mut sections = Vec::new();
     let mut write_result = Ok(());
-    for (question, batch) in batches {
-        let (run_count, load_seconds) = (batch.run_count(), batch.load_time().as_secs());
-        eshowln!("{}: {run_count} runs, {load_seconds} s under load", question.title);
-        let progress_label = || {
-            run_number += 1;
-            let elapsed_seconds = started_at.elapsed().as_secs();
-            format!(
-                "[{run_number}/{total_runs}, {}:{:02}]",
-                elapsed_seconds / 60,
-                elapsed_seconds % 60
-            )
+    for (number, Section { question, topic, batch }) in (1..).zip(batches) {
+        if batch.peak_search.is_some() {
+            eshowln!("{}: searching for each algorithm's peak", question.title);
+        } else {
+            eshowln!(
+                "{}: {} runs, {} s under load",
+                question.title,
+                batch.run_count(),
+                batch.load_time().as_secs()
+            );
+        }
+        let show_progress = |run: &Run| {
+            let seconds = started_at.elapsed().as_secs();
+            let settings = run
+                .swept
+                .iter()
+                .map(|setting| format!("{}: {}", setting.label(), run.setting(*setting)));
+            let parts: Vec<_> =
+                [run.preview()].into_iter().chain(settings).chain(run.condition.clone()).collect();
+            eshowln!(
+                "[{number}/{}, {}:{:02}] {}",
+                batches.len(),
+                seconds / 60,
+                seconds % 60,
+                parts.join("; ")
+            );
         };
-        let report = batch.run(hosts, progress_label).await;
+        let report = batch.run(hosts, show_progress).await;
         let mut section = Experiment::new(question.name, question.title, question.text, report);
-        section.topic = Some(question.topic(flags));
+        section.topic = Some(*topic);
         sections.push(section);
         // After each section, so that an interrupted study keeps its results.
         write_result = write_results(command, &sections, directory);
@@ -122,8 +175,12 @@ fn write_results(command: &str, sections: &[Experiment], directory: &Path) -> an
         newest_section.report.write(&directory)?;
         newest_section.report.write_drawings(&directory)?;
     }
-    report::write(&directory.join(JSON_FILE), &Study::new(command, sections).to_json())?;
-    report::write(&directory.join(PAGE_FILE), &Study::new(command, sections).to_html())?;
+    let study = Study::new(command, sections);
+    report::write(&directory.join(JSON_FILE), &study.to_json())?;
+    report::write(&directory.join(PAGE_FILE), &study.to_html())?;
+    if let Some(overview) = study.overview() {
+        report::write(&directory.join(OVERVIEW_FILE), &overview.to_svg())?;
+    }
     Ok(())
 }
 
@@ -135,11 +192,16 @@ mod tests {
     use clap::{Parser as _, ValueEnum as _};
     use std::time::Duration;
 
-    fn planned_batches(line: &str) -> Vec<(&'static Question, Batch)> {
+    fn parse(line: &str) -> StudyFlags {
         let args = ["xtask", "study"].into_iter().chain(line.split_whitespace());
         let Command::Study(flags) = Arguments::parse_from(args).command else {
             unreachable!("the command is `study`");
         };
+        flags
+    }
+
+    fn planned_batches(line: &str) -> Vec<Section> {
+        let flags = parse(line);
         let hosts = flags.hosts.as_deref().map(cluster::read_hosts).transpose();
         let hosts = hosts.expect("they are addresses").unwrap_or_default();
         plan_batches(&flags, &hosts, 7, Catalogue::of::<Shipped>()).expect("every study can be run")
@@ -147,13 +209,15 @@ mod tests {
 
     #[test]
     fn names_select_their_sections_in_the_order_of_the_page() {
-        let section_names =
-            |line| -> Vec<_> { planned_batches(line).iter().map(|(q, _)| q.name).collect() };
+        let section_names = |line| -> Vec<_> {
+            planned_batches(line).iter().map(|section| section.question.name).collect()
+        };
         assert_eq!(
             section_names("size Contention,size"),
             ["contention", "contention-delayed", "size"]
         );
         assert_eq!(section_names("failover --duration 100ms"), ["failover"]);
+        assert!(!section_names("--duration 100ms").contains(&"contention"));
         for study in Study::value_variants() {
             assert!(QUESTIONS.iter().any(|question| question.study == *study));
         }
@@ -175,29 +239,51 @@ mod tests {
             ),
             ("regions --hosts 127.0.0.1,127.0.0.2", " --clients-at all "),
         ] {
-            let command = &planned_batches(line)[0].1.command;
+            let command = &planned_batches(line)[0].batch.command;
             assert!(command.contains(expected_args), "{command}");
         }
-        assert_eq!(planned_batches("--hosts 127.0.0.1,127.0.0.2").len(), QUESTIONS.len());
-        assert_eq!(planned_batches("--algorithm 2pc").len(), QUESTIONS.len() - 1);
+        assert_eq!(planned_batches("--hosts 127.0.0.1,127.0.0.2").len(), QUESTIONS.len() - 1);
+        assert_eq!(planned_batches("--algorithm 2pc").len(), QUESTIONS.len() - 3);
     }
 
     #[test]
     fn failover_has_ten_kills_and_includes_a_replicated_coordinator() {
-        let command = &planned_batches("failover")[0].1.command;
+        let command = &planned_batches("failover")[0].batch.command;
         assert!(command.contains("--coordinator replicated"), "{command}");
         for line in command.lines() {
             assert!(line.matches("kill:").count() == 5 && line.contains("--repeat 2"), "{line}");
         }
     }
 
+    #[test]
+    fn every_section_uses_the_regions_or_is_named_in_a_warning() {
+        for line in [
+            "--regions aws5",
+            "--nodes-at canada,ireland",
+            "--regions aws5 --hosts 127.0.0.1,127.0.0.2",
+        ] {
+            let sections = planned_batches(line);
+            let warning = unused_regions_warning(&parse(line), &sections).unwrap();
+            let (_, names) = warning.split_once(" to ").unwrap();
+            for Section { question, batch, .. } in sections {
+                let has_regions =
+                    batch.command.lines().all(|command| command.contains("--regions"));
+                assert_ne!(has_regions, names.contains(question.name), "{line}: {}", question.name);
+            }
+        }
+        let failover = &planned_batches("failover --regions aws5")[0];
+        assert_eq!(failover.topic, Topic::Failover { downtime_ms: 7_500 });
+        assert_eq!(failover.batch.command.matches("+7500ms").count(), 5);
+    }
+
     /// Allows a second for each run to start and stop its nodes.
     #[test]
-    fn all_studies_are_planned_to_fit_into_fifteen_minutes() {
-        let estimated_duration =
-            |batch: &Batch| batch.load_time() + Duration::from_secs(batch.run_count() as u64);
-        let total_duration: Duration =
-            planned_batches("").iter().map(|(_, batch)| estimated_duration(batch)).sum();
+    fn the_fixed_runs_leave_six_of_twenty_minutes_for_the_peak_search() {
+        let batches = planned_batches("").into_iter().map(|section| section.batch);
+        let total_duration: Duration = batches
+            .filter(|batch| batch.peak_search.is_none())
+            .map(|batch| batch.load_time() + Duration::from_secs(batch.run_count() as u64))
+            .sum();
         assert!(total_duration < Duration::from_secs(14 * 60), "{total_duration:?}");
     }
 }

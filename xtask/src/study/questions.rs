@@ -1,11 +1,12 @@
 //! The prepared questions, and the `cluster` commands that answer them.
 
 use crate::{
-    cluster::Batch,
+    cluster::{Batch, ClusterCommand, PeakSearch},
     flags::{Study, StudyFlags},
     variant::Variant,
 };
 use bench::{algorithms::NAMES, report::study::Topic};
+use std::time::Duration;
 
 /// One section of the page.
 pub(super) struct Question {
@@ -17,8 +18,10 @@ pub(super) struct Question {
     /// The rows of this repository's algorithms. The first row of each represents it in the answer.
     variants: &'static str,
     /// Further flags of `cluster`.
-    flags: &'static str,
-    warmup_s: f64,
+    pub(super) flags: &'static str,
+    /// The flags that the overview leaves out, such as a sweep.
+    detail_flags: &'static str,
+    pub(super) warmup_s: f64,
     duration_s: f64,
     repeat: u32,
 }
@@ -30,70 +33,96 @@ const CONTENTION_VARIANTS: &str = "paxos,paxos:backoff=exponential,paxos:backoff
                           twophase:coordinator=any,\
                           twophase:coordinator=any+locks=wait_die,\
                           twophase:backoff=none+coordinator=any,\
-                          threephase:coordinator=any+mode=quorum";
+                          threephase:coordinator=any+mode=quorum,\
+                          threephase:backoff=none+coordinator=any+mode=quorum";
 /// Eight clients queue for one key, so their default timeout is longer.
-const CONTENTION_TIMEOUT_MS: u64 = 2_000;
+pub(super) const CONTENTION_TIMEOUT_MS: u64 = 2_000;
+/// Beyond the peak, thousands of clients wait in queues.
+const THROUGHPUT_TIMEOUT_MS: u64 = 5_000;
+/// A run at the peak may take this many times longer, to cover several snapshots.
+const PEAK_EXTENSION_MAX: f64 = 4.0;
 
 /// The time of the first kill in `failover`, unless the run is very short.
 const FIRST_KILL_MS: u64 = 250;
 /// How long a killed node stays down.
 const DOWNTIME_MS: u64 = 1_500;
 /// The time between two kills, in which the node must also catch up and resolve its transactions.
-const KILL_INTERVAL_MS: u64 = 4_000;
+const KILL_INTERVAL_MS: u64 = 3_000;
+/// Those times suffice up to this round trip. Beyond it they grow, as the nodes' timeouts do.
+const FAILOVER_ROUND_TRIP_MS: u64 = 80;
+/// With its default timeouts, three-phase commit would not notice a failure before the restart.
+/// These take about as long as an election of the logs on short links.
+const FAST_THREEPHASE: &str = "threephase:bound=40ms+mode=quorum+votes=150ms";
 /// Clients in each region.
 const CLIENTS_PER_SITE: usize = 4;
+/// The shares of site-local keys, in percent.
+const LOCAL_KEY_PERCENTS: [u32; 4] = [50, 80, 90, 100];
+/// Enough that clients rarely collide, and few enough that the warm-up writes nearly all.
+const KEYS_PER_CLIENT: usize = 15;
+/// Sticky Paxos is in its steady state once every key has been written.
+const STICKY_WARMUP_S: f64 = 11.0;
+
+pub(super) const THROUGHPUT: Question = Question {
+    study: Study::Throughput,
+    name: "throughput",
+    title: "Throughput",
+    text: "How many durable writes per second do three nodes sustain over 10,000 keys? Short probes add \
+           clients until the rate stops rising. Longer runs then measure that load, and twice its clients.",
+    variants: ALL_ALGORITHMS,
+    flags: "",
+    detail_flags: "--clients 8,64,256,512,1024,2048,4096,8192,16384,32768",
+    warmup_s: 0.5,
+    duration_s: 3.0,
+    repeat: 3,
+};
+
+pub(super) const LATENCY: Question = Question {
+    study: Study::Latency,
+    name: "latency",
+    title: "Commit latency",
+    text: "How long does a single client wait for a write, and for a read, on three otherwise \
+           idle nodes? Transactions only write.",
+    variants: "paxos,paxos:sticky=on,multipaxos,multipaxos:reads=lease,raft,raft:reads=lease,\
+               twophase,threephase:mode=quorum",
+    flags: "--clients 1 --keys 1000",
+    detail_flags: "--read-ratio 0.5",
+    warmup_s: 0.25,
+    duration_s: 0.5,
+    repeat: 5,
+};
+
+pub(super) const CONTENTION: Question = Question {
+    study: Study::Contention,
+    name: "contention-delayed",
+    title: "Contention over delayed links",
+    text: "Eight clients write the same key, through 1 to 8 of nine nodes. A round trip between nodes \
+           takes 10 ms, also for a client that calls another node than its own. Which algorithms keep \
+           making progress? Paxos proposers take turns and aborted transactions back off, unless the \
+           option backoff says otherwise.",
+    variants: CONTENTION_VARIANTS,
+    flags: "--nodes 9 --clients 8 --keys 1 --link delay=5ms",
+    detail_flags: "--proposers 1,4,8",
+    warmup_s: 0.5,
+    duration_s: 2.0,
+    repeat: 1,
+};
+
+/// Runs only on request: on shared cores it mostly measures the CPU time of nine nodes.
+pub(super) const LOOPBACK_CONTENTION: Question = Question {
+    name: "contention",
+    title: "Contention",
+    text: "Eight clients write the same key, through 1 to 8 of nine nodes, without added delay. Which \
+           algorithms keep making progress?",
+    flags: "--nodes 9 --clients 8 --keys 1",
+    ..CONTENTION
+};
 
 /// All sections, in the order of the page.
-pub(super) const QUESTIONS: [Question; 7] = [
-    Question {
-        study: Study::Throughput,
-        name: "throughput",
-        title: "Throughput",
-        text: "How many durable writes per second do three nodes complete as clients are added?",
-        variants: ALL_ALGORITHMS,
-        flags: "--clients 8,64,256",
-        warmup_s: 0.5,
-        duration_s: 0.75,
-        repeat: 5,
-    },
-    Question {
-        study: Study::Latency,
-        name: "latency",
-        title: "Commit latency",
-        text: "How long does a single client wait for a write, and for a read, on three otherwise \
-               idle nodes? Transactions only write.",
-        variants: "paxos,paxos:sticky=on,multipaxos,multipaxos:reads=lease,raft,raft:reads=lease,\
-                   twophase,threephase:mode=quorum",
-        flags: "--clients 1 --keys 1000 --read-ratio 0.5",
-        warmup_s: 0.25,
-        duration_s: 0.5,
-        repeat: 5,
-    },
-    Question {
-        study: Study::Contention,
-        name: "contention",
-        title: "Contention",
-        text: "Eight clients write the same key, through 1 to 8 of nine nodes. Which algorithms keep \
-               making progress? Paxos proposers take turns and aborted transactions back off, \
-               unless the option backoff says otherwise.",
-        variants: CONTENTION_VARIANTS,
-        flags: "--nodes 9 --clients 8 --keys 1 --proposers 1,4,8",
-        warmup_s: 0.5,
-        duration_s: 2.0,
-        repeat: 1,
-    },
-    Question {
-        study: Study::Contention,
-        name: "contention-delayed",
-        title: "Contention over delayed links",
-        text: "The same load with 10 ms added to the round trip between nodes. Clients pay it too \
-               when they call another node than their own.",
-        variants: CONTENTION_VARIANTS,
-        flags: "--nodes 9 --clients 8 --keys 1 --proposers 1,2,4,8 --link delay=5ms",
-        warmup_s: 0.5,
-        duration_s: 2.0,
-        repeat: 1,
-    },
+pub(super) const QUESTIONS: [Question; 9] = [
+    THROUGHPUT,
+    LATENCY,
+    LOOPBACK_CONTENTION,
+    CONTENTION,
     Question {
         study: Study::Failover,
         name: "failover",
@@ -101,15 +130,29 @@ pub(super) const QUESTIONS: [Question; 7] = [
         text: "The leader, the coordinator, or the Paxos node that clients call is killed repeatedly. \
                How long do clients go without service, and how long do transactions in doubt keep \
                their locks? An unreplicated coordinator is also a participant, so new transactions \
-               wait for its restart.",
-        // With its default timeouts, three-phase commit would not notice the failure before the
-        // restart. These take about as long as an election of the logs.
-        variants: "paxos,multipaxos,raft,twophase,threephase:bound=40ms+mode=quorum+votes=150ms",
-        // The delay keeps some transactions prepared at every moment.
-        flags: "--clients 16 --keys 1000 --read-ratio 0.5 --link delay=2ms",
+               wait for its restart. Without --regions, 4 ms are added to the round trip between nodes.",
+        variants: ALL_ALGORITHMS,
+        flags: "--keys 1000 --read-ratio 0.5",
+        detail_flags: "",
         warmup_s: 0.5,
-        duration_s: 20.0,
+        duration_s: 15.0,
         repeat: 2,
+    },
+    Question {
+        study: Study::Resilience,
+        name: "resilience",
+        title: "Resilience",
+        text: "Which share of their healthy rate do five nodes keep, once any failover is over? 16 \
+               clients write 1 KiB, and a round trip takes 20 ms. The slow disk (200 ms), the pause and \
+               the isolation hit node 1, which leads or coordinates. When partly connected, only a node \
+               that lacks the newest writes reaches a majority. Lossy links drop 5 %. Full links carry \
+               1 Mbit/s, which is a larger share of a slower algorithm's rate.",
+        variants: ALL_ALGORITHMS,
+        flags: "--nodes 5 --clients 16 --payload 1KiB",
+        detail_flags: "",
+        warmup_s: 0.25,
+        duration_s: 3.6,
+        repeat: 1,
     },
     Question {
         study: Study::Regions,
@@ -119,17 +162,33 @@ pub(super) const QUESTIONS: [Question; 7] = [
                Among emulated regions, the leader is in the best one for writes.",
         variants: "paxos,multipaxos,raft,raft:reads=lease,raft:reads=follower",
         flags: "--keys 500 --read-ratio 0.5",
+        detail_flags: "",
         warmup_s: 1.5,
-        duration_s: 5.0,
+        duration_s: 4.0,
+        repeat: 1,
+    },
+    Question {
+        study: Study::Locality,
+        name: "locality",
+        title: "Local keys",
+        text: "Clients in every region write a share of site-local keys, and otherwise any key. From \
+               which share on is warm sticky Paxos faster than a leader in the best region, whose \
+               latency does not depend on the keys? Sites count equally.",
+        variants: "paxos:sticky=on,multipaxos,raft",
+        flags: "",
+        detail_flags: "",
+        warmup_s: 1.0,
+        duration_s: 4.0,
         repeat: 1,
     },
     Question {
         study: Study::Size,
         name: "size",
         title: "Cluster size",
-        text: "What do five and seven nodes cost, compared with three?",
+        text: "What do five and seven nodes cost with 64 clients, compared with three?",
         variants: ALL_ALGORITHMS,
-        flags: "--nodes 3,5,7",
+        flags: "",
+        detail_flags: "--nodes 3,5,7",
         warmup_s: 0.5,
         duration_s: 0.75,
         repeat: 2,
@@ -137,127 +196,264 @@ pub(super) const QUESTIONS: [Question; 7] = [
 ];
 
 impl Question {
-    /// The figures that answer it.
-    pub(super) fn topic(&self, study_flags: &StudyFlags) -> Topic {
+    /// Whether its nodes are in regions. A failover uses them only on request, and not on other
+    /// machines, because its check needs all clients on this one.
+    pub(super) fn uses_regions(&self, study_flags: &StudyFlags) -> bool {
         match self.study {
-            Study::Throughput => Topic::Throughput,
+            Study::Regions | Study::Locality => true,
+            Study::Failover => study_flags.names_regions() && study_flags.hosts.is_none(),
+            _ => false,
+        }
+    }
+
+    /// The figures that answer it.
+    pub(super) fn topic(&self, study_flags: &StudyFlags, placement: &Placement) -> Topic {
+        match self.study {
+            Study::Throughput => Topic::Peak,
             Study::Latency => Topic::Latency,
             Study::Contention => Topic::Contention {
                 timeout_ms: study_flags.timeout_ms.unwrap_or(CONTENTION_TIMEOUT_MS),
             },
-            Study::Failover => Topic::Failover { downtime_ms: DOWNTIME_MS },
+            Study::Failover => {
+                Topic::Failover { downtime_ms: DOWNTIME_MS * placement.time_scale() }
+            }
+            Study::Resilience => Topic::Resilience,
             Study::Regions => Topic::Regions,
+            Study::Locality => Topic::Locality,
             Study::Size => Topic::Size,
         }
     }
 
-    /// The arguments of the `cluster` commands that answer the question on `host_count` hosts. Empty
-    /// if it applies to none of the `selected_variants` algorithms.
-    ///
-    /// # Errors
-    /// A refusal if the regions are invalid.
+    pub(super) fn peak_search(&self, study_flags: &StudyFlags) -> Option<PeakSearch> {
+        let duration_max = Duration::from_secs_f64(self.seconds(study_flags, PEAK_EXTENSION_MAX));
+        (self.study == Study::Throughput).then_some(PeakSearch { duration_max })
+    }
+
+    /// The `cluster` commands that answer the question. Empty if it does not apply to the selected
+    /// variants.
     pub(super) fn commands(
         &self,
         study_flags: &StudyFlags,
         selected_variants: &[Variant],
-        host_count: usize,
-    ) -> anyhow::Result<Vec<Vec<String>>> {
-        let variant_specs = self.variant_specs_for(selected_variants);
-        if variant_specs.is_empty() {
-            return Ok(Vec::new());
+        placement: &Placement,
+    ) -> Vec<ClusterCommand> {
+        let specs = self.variant_specs_for(selected_variants);
+        if specs.is_empty() {
+            return Vec::new();
         }
-        let mut algorithm_args = vec![vec!["--algorithm".to_owned(), variant_specs.join(",")]];
-        if self.study == Study::Failover && variant_specs.iter().any(|spec| spec == "twophase") {
-            algorithm_args.push(split_args("--algorithm twophase --coordinator replicated"));
+        let window = self.window(self.seconds(study_flags, 1.0));
+        let mut commands = match self.study {
+            Study::Failover => self.failover_commands(study_flags, selected_variants, placement),
+            Study::Resilience => self.resilience_commands(study_flags, &specs),
+            Study::Locality => self.locality_commands(study_flags, specs, placement),
+            _ => vec![command(&specs, &window)],
+        };
+        for command in &mut commands {
+            command.arguments.extend(self.common_arguments(study_flags));
+            command.arguments.extend(placement.arguments.iter().cloned());
         }
-        let common_args = self.arguments(study_flags, host_count)?;
-        Ok(algorithm_args
-            .into_iter()
-            .map(|leading_args| [leading_args, common_args.clone()].concat())
-            .collect())
+        commands
     }
 
-    /// The prepared rows of each selected algorithm. One with options, or one that another crate
-    /// registered, is its own row.
-    fn variant_specs_for(&self, selected_variants: &[Variant]) -> Vec<String> {
-        let mut variant_specs = Vec::new();
-        for variant in selected_variants {
-            let name = variant.to_string();
-            let prepared_specs = self.variants.split(',');
-            let prepared_specs =
-                prepared_specs.filter(|spec| spec.split(':').next() == Some(name.as_str()));
-            let custom_spec = Some(name.as_str()).filter(|name| !NAMES.contains(name));
-            for spec in prepared_specs.chain(custom_spec).map(str::to_owned) {
-                if !variant_specs.contains(&spec) {
-                    variant_specs.push(spec);
-                }
-            }
-        }
-        variant_specs
-    }
-
-    fn arguments(
+    fn failover_commands(
         &self,
         study_flags: &StudyFlags,
-        host_count: usize,
-    ) -> anyhow::Result<Vec<String>> {
-        let duration = study_flags
+        selected_variants: &[Variant],
+        placement: &Placement,
+    ) -> Vec<ClusterCommand> {
+        let scale = placement.time_scale();
+        let seconds = self.seconds(study_flags, scale as f64);
+        let flags =
+            format!("{} {}", self.window(seconds), kill_flags((seconds * 1e3) as u64, scale));
+        if self.uses_regions(study_flags) {
+            // A replicated coordinator would need three more regions.
+            return vec![command(&self.variant_specs_for(selected_variants), &flags)];
+        }
+        let specs = variant_specs(
+            &self.variants.replace("threephase:mode=quorum", FAST_THREEPHASE),
+            selected_variants,
+        );
+        // The delay keeps some transactions prepared at every moment.
+        let flags = format!("--clients 16 --link delay=2ms {flags}");
+        let mut commands = vec![command(&specs, &flags)];
+        let twophase = "twophase".to_owned();
+        if specs.contains(&twophase) {
+            commands.push(command(&[twophase], &format!("--coordinator replicated {flags}")));
+        }
+        commands
+    }
+
+    fn resilience_commands(
+        &self,
+        study_flags: &StudyFlags,
+        specs: &[String],
+    ) -> Vec<ClusterCommand> {
+        const LINK: &str = "--link delay=10ms";
+        // Without a failover to wait for, a shorter run suffices.
+        let steady = format!("{} {LINK}", self.window(self.seconds(study_flags, 0.5)));
+        let seconds = self.seconds(study_flags, 1.0);
+        let faulty = format!("{} {LINK} --fault", self.window(seconds));
+        // Faults end after the measurement, so that the check can read every node.
+        let run_ms = (seconds * 1e3).ceil() as u64;
+        let start_ms = (run_ms / 12).min(300);
+        let span = format!("@{start_ms}ms+{run_ms}ms");
+        // The constrained election of [Ng23 §2]: node 2 first misses some writes.
+        let lag = format!("isolate:2@{}ms+{}ms", start_ms / 2, start_ms / 2 + 10);
+        let conditions = [
+            (None, steady.clone()),
+            (Some("slow disk"), format!("{faulty} slowdisk:1x200ms{span}")),
+            (Some("paused"), format!("{faulty} pause:1{span}")),
+            (Some("isolated"), format!("{faulty} isolate:1{span}")),
+            (
+                Some("partly connected"),
+                format!("{faulty} {lag} --fault isolate:1{span} --fault star:2{span}"),
+            ),
+            (Some("lossy links"), format!("{steady},loss=5%")),
+            (Some("full links"), format!("{steady},bandwidth=1Mbit")),
+        ];
+        conditions
+            .map(|(condition, flags)| ClusterCommand { condition, ..command(specs, &flags) })
+            .into()
+    }
+
+    fn locality_commands(
+        &self,
+        study_flags: &StudyFlags,
+        specs: Vec<String>,
+        placement: &Placement,
+    ) -> Vec<ClusterCommand> {
+        let (sticky, rivals): (Vec<_>, Vec<_>) =
+            specs.into_iter().partition(|spec| spec.contains("sticky=on"));
+        if sticky.is_empty() || rivals.is_empty() {
+            return Vec::new();
+        }
+        let seconds = self.seconds(study_flags, 1.0);
+        let keys = format!("--keys {}", placement.client_count * KEYS_PER_CLIENT);
+        let warmup = STICKY_WARMUP_S * f64::from(study_flags.duration_factor);
+        let mut commands = vec![command(&rivals, &format!("{keys} {}", self.window(seconds)))];
+        commands.extend(LOCAL_KEY_PERCENTS.map(|percent| {
+            command(
+                &sticky,
+                &format!("{keys} --site-keys {percent}% --warmup {warmup} --duration {seconds}"),
+            )
+        }));
+        commands
+    }
+
+    pub(super) fn variant_specs_for(&self, selected_variants: &[Variant]) -> Vec<String> {
+        variant_specs(self.variants, selected_variants)
+    }
+
+    /// `--duration`, or else `scale` times the prepared measurement time.
+    fn seconds(&self, study_flags: &StudyFlags, scale: f64) -> f64 {
+        study_flags
             .duration_seconds
-            .unwrap_or(self.duration_s * f64::from(study_flags.duration_factor));
-        let mut arguments = split_args(&format!(
-            "{} --warmup {} --duration {duration} --repeat {}",
-            self.flags,
-            self.warmup_s.min(duration),
-            study_flags.repeat.unwrap_or(self.repeat),
-        ));
-        let default_timeout = (self.study == Study::Contention).then_some(CONTENTION_TIMEOUT_MS);
+            .unwrap_or(scale * self.duration_s * f64::from(study_flags.duration_factor))
+    }
+
+    fn window(&self, seconds: f64) -> String {
+        format!("--warmup {} --duration {seconds}", self.warmup_s.min(seconds))
+    }
+
+    fn common_arguments(&self, study_flags: &StudyFlags) -> Vec<String> {
+        let repeat = study_flags.repeat.unwrap_or(self.repeat);
+        let mut arguments =
+            split_args(&format!("{} {} --repeat {repeat}", self.flags, self.detail_flags));
+        let default_timeout = match self.study {
+            Study::Contention => Some(CONTENTION_TIMEOUT_MS),
+            Study::Throughput => Some(THROUGHPUT_TIMEOUT_MS),
+            _ => None,
+        };
         if let Some(timeout_ms) = study_flags.timeout_ms.or(default_timeout) {
             arguments.push(format!("--timeout={timeout_ms}ms"));
-        }
-        match self.study {
-            Study::Failover => arguments.extend(kill_args((duration * 1e3) as u64)),
-            Study::Regions => arguments.extend(placement_args(study_flags, host_count)?),
-            _ => {}
         }
         if let Some(file) = &study_flags.hosts {
             arguments.push(format!("--hosts={}", file.display()));
             arguments.push(format!("--ssh={}", study_flags.ssh));
         }
-        Ok(arguments)
+        arguments
     }
 }
 
-/// As many kills as fit into a run, and at least one.
-fn kill_args(duration_ms: u64) -> impl Iterator<Item = String> {
-    let first_kill_ms = FIRST_KILL_MS.min(duration_ms / 4);
-    (0..(duration_ms / KILL_INTERVAL_MS).max(1)).map(move |index| {
-        let offset_ms = first_kill_ms + index * KILL_INTERVAL_MS;
-        format!("--fault=kill:leader@{offset_ms}ms+{DOWNTIME_MS}ms")
-    })
+/// The `prepared` rows of each selected algorithm. One with options, or one that another crate
+/// registered, is its own row.
+fn variant_specs(prepared: &str, selected_variants: &[Variant]) -> Vec<String> {
+    let mut specs = Vec::new();
+    for variant in selected_variants {
+        let name = variant.to_string();
+        let prepared_specs =
+            prepared.split(',').filter(|spec| spec.split(':').next() == Some(name.as_str()));
+        let custom_spec = Some(name.as_str()).filter(|name| !NAMES.contains(name));
+        for spec in prepared_specs.chain(custom_spec).map(str::to_owned) {
+            if !specs.contains(&spec) {
+                specs.push(spec);
+            }
+        }
+    }
+    specs
 }
 
-/// The arguments that place nodes and clients. Real hosts have their own distances, so regions are
-/// emulated on them only on request.
-fn placement_args(study_flags: &StudyFlags, host_count: usize) -> anyhow::Result<Vec<String>> {
-    let clients_arg = |site_count| format!("--clients={}", site_count * CLIENTS_PER_SITE);
-    let regions_arg = match &study_flags.regions {
-        Some(file) => format!("--regions={}", file.display()),
-        None if host_count == 0 || study_flags.node_regions.is_some() => {
-            "--regions=aws5".to_owned()
-        }
-        None => {
+/// A command that runs these variants.
+pub(super) fn command(specs: &[String], flags: &str) -> ClusterCommand {
+    let arguments = split_args(&format!("--algorithm {} {flags}", specs.join(",")));
+    ClusterCommand { arguments, condition: None }
+}
+
+/// As many kills as fit into a run, and at least one.
+fn kill_flags(duration_ms: u64, scale: u64) -> String {
+    let first_kill_ms = (scale * FIRST_KILL_MS).min(duration_ms / 4);
+    let interval_ms = scale * KILL_INTERVAL_MS;
+    let kills = (0..(duration_ms / interval_ms).max(1)).map(|index| {
+        let offset_ms = first_kill_ms + index * interval_ms;
+        format!("--fault=kill:leader@{offset_ms}ms+{}ms", scale * DOWNTIME_MS)
+    });
+    kills.collect::<Vec<_>>().join(" ")
+}
+
+/// The locations of nodes and clients. By default they have none.
+#[derive(Default)]
+pub(super) struct Placement {
+    arguments: Vec<String>,
+    client_count: usize,
+    /// The longest emulated round trip between two nodes.
+    round_trip_max: Duration,
+}
+
+impl Placement {
+    /// Clients at every node. Real hosts have their own distances, so regions are emulated on them
+    /// only on request.
+    ///
+    /// # Errors
+    /// A refusal if the regions are invalid.
+    pub(super) fn in_regions(study_flags: &StudyFlags, host_count: usize) -> anyhow::Result<Self> {
+        if host_count > 0 && !study_flags.names_regions() {
             let node_count = host_count.max(3);
-            return Ok(split_args(&format!(
-                "--nodes {node_count} --clients-at all {}",
-                clients_arg(node_count)
-            )));
+            let arguments = split_args(&format!("--nodes {node_count} --clients-at all"));
+            return Ok(Self::new(arguments, node_count, Duration::ZERO));
         }
-    };
-    let nodes_at_arg = |list: &str| format!("--nodes-at={list}");
-    let mut region_args = vec![regions_arg.clone()];
-    region_args.extend(study_flags.node_regions.as_deref().map(nodes_at_arg));
-    let regions = Batch::best_region_first(&region_args)?;
-    Ok(vec![regions_arg, nodes_at_arg(&regions.join(",")), clients_arg(regions.len())])
+        let file = study_flags.regions.clone().unwrap_or_else(|| "aws5".into());
+        let regions_arg = format!("--regions={}", file.display());
+        let nodes_at_arg = |list: &str| format!("--nodes-at={list}");
+        let mut region_args = vec![regions_arg.clone()];
+        region_args.extend(study_flags.node_regions.as_deref().map(nodes_at_arg));
+        let (regions, round_trip_max) = Batch::best_region_first(&region_args)?;
+        Ok(Self::new(
+            vec![regions_arg, nodes_at_arg(&regions.join(","))],
+            regions.len(),
+            round_trip_max,
+        ))
+    }
+
+    fn new(mut arguments: Vec<String>, site_count: usize, round_trip_max: Duration) -> Self {
+        let client_count = site_count * CLIENTS_PER_SITE;
+        arguments.push(format!("--clients={client_count}"));
+        Self { arguments, client_count, round_trip_max }
+    }
+
+    /// The factor by which the times of a failover grow.
+    fn time_scale(&self) -> u64 {
+        (self.round_trip_max.as_millis() as u64).div_ceil(FAILOVER_ROUND_TRIP_MS).max(1)
+    }
 }
 
 fn split_args(line: &str) -> Vec<String> {

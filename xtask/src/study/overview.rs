@@ -1,0 +1,75 @@
+//! The table of `cargo xtask cluster` without flags: one point of each of three studies.
+
+use super::questions::{CONTENTION, CONTENTION_TIMEOUT_MS, LATENCY, THROUGHPUT, command};
+use crate::{
+    algorithms::Catalogue,
+    cluster::{Batch, Hosts},
+    output::eshowln,
+    variant::Defaults,
+};
+use bench::report::{flags_of, model::Overview};
+
+/// These flags choose nothing that the overview measures.
+const OUTPUT_FLAGS: [&str; 4] = ["--json", "--no-baselines", "--out", "--seed"];
+
+/// Whether a `cluster` command line asks for the overview.
+pub(crate) fn is_requested(command: &str) -> bool {
+    flags_of(command).iter().all(|(flag, _)| OUTPUT_FLAGS.contains(flag))
+}
+
+/// Measures the three loads.
+pub(crate) async fn measure(seed: u64, catalogue: Catalogue) -> anyhow::Result<Overview> {
+    let [throughput, latency, contention] = plan(seed, catalogue)?;
+    let hosts = Hosts::default();
+    eshowln!("measuring throughput, commit latency and a hot key, for less than a minute");
+    Ok(Overview::new(
+        throughput.run(&hosts, |_| {}).await,
+        latency.run(&hosts, |_| {}).await,
+        contention.run(&hosts, |_| {}).await,
+    ))
+}
+
+fn plan(seed: u64, catalogue: Catalogue) -> anyhow::Result<[Batch; 3]> {
+    let algorithms = catalogue.variants("all", Defaults::Keep)?;
+    let batch = |question: &super::Question, point: &str| {
+        let mut specs = Vec::new();
+        for algorithm in algorithms.chunks(1) {
+            let prepared = question.variant_specs_for(algorithm).into_iter().enumerate();
+            let shown =
+                prepared.filter(|(index, spec)| *index == 0 || spec.contains("backoff=none"));
+            specs.extend(shown.map(|(_, spec)| spec));
+        }
+        let flags = format!("{} {point} --warmup {}", question.flags, question.warmup_s);
+        Batch::new(&[command(&specs, &flags)], &[], seed, catalogue)
+    };
+    Ok([
+        batch(&THROUGHPUT, "--clients 1024 --duration 1.5")?,
+        batch(&LATENCY, "--duration 0.75")?,
+        batch(
+            &CONTENTION,
+            &format!("--proposers 8 --duration 1.5 --timeout {CONTENTION_TIMEOUT_MS}"),
+        )?,
+    ])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bench::algorithms::Shipped;
+    use std::time::Duration;
+
+    #[test]
+    fn a_flag_that_chooses_a_measurement_gets_no_overview() {
+        assert!(is_requested("cargo xtask cluster"));
+        assert!(is_requested("cargo xtask cluster --out=a --seed 7 --json"));
+        assert!(!is_requested("cargo xtask cluster --algorithm raft"));
+        assert!(!is_requested("cargo xtask cluster --clients 64"));
+    }
+
+    #[test]
+    fn each_cell_takes_one_short_run() {
+        let batches = plan(7, Catalogue::of::<Shipped>()).unwrap();
+        assert_eq!(batches.each_ref().map(Batch::run_count), [5, 5, 8]);
+        assert!(batches.iter().map(Batch::load_time).sum::<Duration>() < Duration::from_secs(35));
+    }
+}
