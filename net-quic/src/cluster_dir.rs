@@ -360,21 +360,39 @@ impl ClusterDir {
     }
 
     /// Like [`start`](Self::start), with adjusted [settings](Self::settings) and
-    /// [limits](Self::log_limits). `reads_anywhere` and `snapshot_bytes` can be set in the limits or
-    /// in the protocol's options.
+    /// [limits](Self::log_limits).
+    ///
+    /// `reads_anywhere` and `snapshot_bytes` can be set in the limits or in the protocol's options.
+    /// If both set a snapshot interval, the limits win and the node logs a warning. It also warns
+    /// of options that only the built-in service can use.
+    ///
+    /// This node stops on SIGTERM. Its shutdown transfers leadership, and fails after 10 s if the
+    /// application hangs.
     ///
     /// ```no_run
-    /// # use consensus_core::{NodeId, StateMachine, service::replicated_log::Limits};
-    /// # async fn start<A: net_quic::node::LogProtocol>(
-    /// #     cluster: net_quic::ClusterDir,
-    /// #     state: impl StateMachine + Send + 'static,
-    /// # ) -> Result<(), net_quic::node::StartError> {
-    /// let mut settings = cluster.settings::<A>(NodeId(1))?;
-    /// settings.listen = Some(([0, 0, 0, 0], 7000).into());
-    /// let limits = Limits { calls_max: 10_000, ..cluster.log_limits() };
-    /// let node = cluster.start_with(settings, limits, state).await?;
-    /// # Ok(())
-    /// # }
+    /// use consensus_core::{NodeId, StateMachine, service::replicated_log::Limits};
+    /// use net_quic::ClusterDir;
+    /// use raft::Raft;
+    /// use std::{error::Error, time::Duration};
+    /// use tokio::signal::unix::{SignalKind, signal};
+    ///
+    /// async fn run(cluster: &ClusterDir, state: impl StateMachine + Send + 'static) -> Result<(), Box<dyn Error>> {
+    ///     let mut settings = cluster.settings::<Raft>(NodeId(1))?;
+    ///     settings.protocol = raft::Options::default().with_election_timeout(Duration::from_secs(2));
+    ///     let limits = Limits { calls_max: 10_000, ..cluster.log_limits() };
+    ///     let mut node = cluster.start_with(settings, limits, state).await?;
+    ///     let mut stop = signal(SignalKind::terminate())?;
+    ///     tokio::select! {
+    ///         exited = node.wait() => exited?,
+    ///         _ = stop.recv() => {
+    ///             if let Err(error) = node.shutdown().await {
+    ///                 eprintln!("{}", net_quic::explain(&error));
+    ///                 std::process::exit(1); // returning from `main` would wait for a hung application
+    ///             }
+    ///         }
+    ///     }
+    ///     Ok(())
+    /// }
     /// ```
     ///
     /// # Errors

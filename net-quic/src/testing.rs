@@ -83,6 +83,10 @@ type StateFactory<S> = dyn Fn(&ClusterDir, NodeId) -> S + Send + Sync;
 /// The nodes have their own tokio runtime, so a single-threaded test cannot stall them. Clients run
 /// in the test's runtime, as they would in a program. A snapshot is taken after every 16 KiB of
 /// commands.
+///
+/// To check that the replicas are equal, call
+/// [`compare_checksums`](crate::Client::compare_checksums) on `cluster.dir().operator()?` and
+/// assert `all_agree()`, which is also false if the state has no checksum.
 pub struct TestCluster<A: LogProtocol, S> {
     dir: ClusterDir,
     /// Removed after `drop` has closed the disks.

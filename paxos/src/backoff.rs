@@ -63,6 +63,15 @@ impl Backoff {
     /// a key again takes one round trip instead of two. This is the option `sticky=on`.
     ///
     /// It takes effect once every member has it. From then on, release 0.1.2 cannot open the logs.
+    ///
+    /// | write | round trips | messages | disk writes in sequence |
+    /// |---|---|---|---|
+    /// | default | 2 | 5(N−1) | 2 |
+    /// | repeated, with this option | 1 | 3(N−1) | 1 |
+    ///
+    /// The option can be set during a rolling upgrade. A node that starts while a member is down
+    /// runs both phases until that member is back and has confirmed the option. A write also runs
+    /// both phases after a restart, and after another node has tried to write the key.
     pub const STICKY: Self = Self::Exponential { base: STICKY_BASE, cap: DEFAULT_CAP };
 
     /// The option `backoff=exponential`.

@@ -89,6 +89,9 @@ pub struct Options {
     /// Each coordinator's oldest in-doubt transaction serves as a probe: its factor stays at 4 for
     /// 32 rounds and then doubles every 32 rounds. When the probe gets a response, the participant
     /// immediately inquires about the other transactions.
+    ///
+    /// With the default, a participant releases its locks within 1.6 s after a coordinator outage
+    /// of up to 30 s, and within 26 s after a long outage.
     #[doc(alias = "inquiry_timeout")]
     pub inquire: Duration,
     /// Maximum number of transactions in flight at a coordinator. Further ones are rejected as

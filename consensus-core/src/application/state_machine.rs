@@ -107,6 +107,9 @@ pub trait StateMachine {
 
     /// For a state machine that keeps its state on disk: where the state is, and the owner that
     /// [`set_owner`](Self::set_owner) has stored. A node rejects a state that has another owner.
+    ///
+    /// Without this method, a node notices only a new or restored data directory, or a log that
+    /// ends before the state.
     fn on_disk(&self) -> Option<OnDisk> {
         None
     }

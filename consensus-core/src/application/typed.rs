@@ -70,6 +70,9 @@
 //! A snapshot is decoded once as a check before it is stored. A state that the program cannot
 //! decode, such as a tree more than about 120 levels deep, produces no snapshot. The log is then
 //! not compacted and keeps growing.
+//!
+//! For binary data use `Bytes` (feature `serde` of `bytes`); a `Vec<u8>` is encoded as a list of
+//! numbers, up to twice as long. `LogClock` and `Tick` can be fields of these types.
 
 mod hashing;
 

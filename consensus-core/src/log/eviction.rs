@@ -57,6 +57,11 @@ struct CachedRun {
 }
 
 /// The eviction state of one log: its memory limit, and the entries that are being read back.
+///
+/// Above its memory limit, a log replaces its oldest durable entries by placeholders that name
+/// their records. A protocol that needs such an entry postpones the work. Between batches the
+/// driver reads the records, about 1 MiB at a time, and pauses a replay while the state machine is
+/// behind.
 #[derive(Clone, Debug)]
 pub struct Eviction {
     bytes_max: usize,

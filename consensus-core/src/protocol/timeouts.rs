@@ -12,6 +12,31 @@ use core::time::Duration;
 /// too short.
 ///
 /// [`Algorithm::timeouts`]: crate::Algorithm::timeouts
+///
+/// # Adaptation in the runtime
+///
+/// - A longer round-trip time (RTT) takes effect after 0.5 to 1 s, so that a short stall changes
+///   nothing. A shorter RTT takes effect immediately. Adaptation stops at an RTT of 2 s.
+/// - The RTT does not scale Raft's heartbeat interval, because a follower may have shorter timeouts
+///   than its leader.
+/// - Multi-Paxos heartbeats wait for the disk, so the local sync time also scales its timeouts. The
+///   shorter of the last two syncs counts, for one minute. Heartbeats overtake a write of more than
+///   64 KiB for up to six rounds.
+///
+/// # Resending
+///
+/// A timer sends only small messages. A payload is resent on evidence of loss: a lost connection, a
+/// restart, or the response in this table.
+///
+/// | sender | its timer sends | it resends when |
+/// |---|---|---|
+/// | Paxos proposer or reader | one probe per peer | the probe is answered before the request |
+/// | Raft leader | its newest entry, or a no-op if that entry is large | the follower reports a gap |
+/// | Multi-Paxos leader | its newest entry, or a no-op if that entry is large and the window has room | a later slot is accepted first |
+/// | Multi-Paxos acceptor | an empty page of its promise | the candidate sees a gap and fetches it; for a 0.1.3 candidate, after 128 rounds |
+/// | 2PC coordinator | the `Prepare` without its work | the participant responds that it lacks the work |
+/// | node that calls a shard | one probe per shard | the shard's response does not list the request as pending; always if a 0.1.3 node leads the shard |
+/// | 3PC coordinator | the abort | never |
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Timeouts {
     option: &'static str,

@@ -14,6 +14,30 @@
 //! handled.
 //!
 //! Every queue is bounded. The fields of [`Options`] describe the behaviour at each bound.
+//!
+//! # Your own transport or storage
+//!
+//! `net_quic::ClusterDir` sets this runtime up for you. Without it, fill in [`NodeParts`] and call
+//! [`start_on`], as `raft/examples/over_tcp` does. Implement [`Transport`],
+//! [`Disk`](crate::storage::Disk) or [`SnapshotKeeper`], and follow these rules:
+//!
+//! - Pass received messages to the node's `Inbox`.
+//! - Report `Completion::durable` only once that record and all earlier ones are synced, and never
+//!   after a failed sync. At a restart, supply the unreleased records without gaps, and a higher,
+//!   durable `Boot`.
+//! - Report a snapshot as `Kept` or `Received` only once its file is durable, and delete older ones
+//!   only in `rests_on`.
+//!
+//! You take over these duties of `net-quic`:
+//!
+//! - **Authenticate peers.** The protocol trusts the sender's ID.
+//! - **Never restart a node on a blank or older disk**: it has forgotten its votes. To readmit
+//!   nodes, pass `Context::own_disk` to `runtime::start_on` and filter messages with
+//!   `admission::admit`. A Raft leader logs a warning about a voter that has lost entries and sends
+//!   them again, but cannot restore its votes.
+//! - Give each node a random `Options::seed`, and the same settings
+//!   (`docs/reference/cluster-settings.md`).
+//! - During upgrades, send a peer only the message kinds that it knows.
 
 mod applier;
 mod awake;

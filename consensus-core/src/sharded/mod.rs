@@ -83,6 +83,8 @@
 //! - Deleted keys keep their version, and so use a little memory.
 //! - Each shard remembers the last transaction of the 100,000 clients that it served most recently
 //!   as coordinator. A retry by any other client is executed again.
+//! - A checkpoint is encoded and replicated in the background, where it takes up to three quarters
+//!   of the shard's bandwidth. The shards' checkpoints are staggered.
 
 mod algorithm;
 mod config;

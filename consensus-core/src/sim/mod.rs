@@ -5,6 +5,31 @@
 //! [`RunOptions`] add groups, an operator, pressure or an observer; [`run`], [`run_with`] and [`hold`] are
 //! shorthands for runs without those. [`MachineTest`] tests an application's own state machine.
 //! [`World`] is the simulated cluster.
+//!
+//! # Contracts
+//!
+//! With the built-in services, the simulator checks these properties in addition to the algorithm's
+//! own [`Invariants`](crate::Invariants):
+//!
+//! | property | `replicated_log` | `register` | `atomic_commit` |
+//! |---|---|---|---|
+//! | `contract_agreement` | one entry per index | one value per version | one outcome for the client and all prepared participants |
+//! | `contract_validity` | a command commits at most once per proposal | a chosen value was proposed | a commit has every participant's consent |
+//! | `contract_freshness` | a read covers all earlier commits | a read returns no superseded version | |
+//!
+//! # What seeds do not show
+//!
+//! | not simulated | except |
+//! |---|---|
+//! | a crash inside `apply` or `restore` | where your code calls `sim::may_crash` |
+//! | a state on disk restored from its own node's snapshot | with `MachineTest::with_copies` |
+//! | a client retry after a lost response | on replicated logs, or if your `Workload::may_repeat` allows it |
+//! | a snapshot that cannot be stored | |
+//! | entries that are evicted from memory | in half of the seeds from 10,000 on (`--first-seed`) |
+//! | several commands in one batch of a `MachineTest`, which compares states after each | |
+//! | a link that stalls in one direction | links that lead away from node 1 |
+//! | clock drift above 5 % | |
+//! | the passing of time for code that reads a real clock | |
 
 pub mod bare;
 mod chance;

@@ -135,6 +135,15 @@ impl<'a, A: Algorithm> RunOptions<'a, A> {
 
     /// Lets an operator work on a replicated log or on shards. Each [group](Self::with_groups) has
     /// its own members and operator, but a machine loses its disk in all groups.
+    ///
+    /// The run starts with 1 to 7 initial members and sometimes replaces all of them. It loses
+    /// several disks, starts new disks before or after the group has added them, leaves bootstrap
+    /// disk IDs unknown, takes snapshots during uncommitted changes, keeps nodes down across
+    /// generations of members, and gives nodes different options. It checks two more invariants:
+    ///
+    /// - All replicas have the same membership at a committed index.
+    /// - After the faults stop, a running majority elects a leader and every running member catches
+    ///   up.
     pub fn with_operator(mut self, tasks: OperatorTasks) -> Self {
         self.operator = Some(tasks);
         self
@@ -146,6 +155,11 @@ impl<'a, A: Algorithm> RunOptions<'a, A> {
     ///
     /// The run draws its own workload, faults and quiescence, and has no operator. Of the
     /// [`Settings`], it uses `nodes` and `trace`.
+    ///
+    /// Each wait is limited to 40 election timeouts plus three transfer times of the pending
+    /// values. One value crosses its link in half a second. On the sans-I/O `Node`, where
+    /// heartbeats share the connection, a leader's message crosses in a third of the election
+    /// timeout. Classic three-phase commit assumes bounded delays, and is not run.
     pub fn with_pressure(mut self) -> Self {
         self.has_pressure = true;
         self

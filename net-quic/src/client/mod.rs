@@ -49,6 +49,30 @@ use std::{sync::Arc, time::Duration};
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # Queued calls
+///
+/// Calls wait in the client until the connection can send them within about two round trips. A call
+/// that expires or is dropped before then is never sent; an expired one is rejected as `Busy`.
+/// Dropping a call's future later does not cancel the command.
+///
+/// # Silent nodes
+///
+/// A node is *silent* after two periods without any packet while a call waits. A period is 100 ms
+/// or four round trips, whichever is longer.
+///
+/// | the silent node is | the client |
+/// |---|---|
+/// | the leader of a log | resends its calls as soon as another node reports a new leader |
+/// | a follower, or a node with shards | resends its calls to a node that responds |
+/// | a Paxos node, or one of several coordinators | moves to a node that responds, resends reads, ends sent writes as unknown, and closes the connection to withdraw them |
+/// | the leader of a replicated coordinator | ends transactions as unknown once a new leader is reported |
+/// | the only coordinator, or that of `client.transactions(node)` | waits for it |
+///
+/// Calls that were not yet sent move without an error. Closing a connection ends all other calls on
+/// it too. If no other node responds either, the client keeps waiting. A leader attaches a repeated
+/// call to its proposal once that has been in flight for 500 ms, so retries add no entries to a
+/// slow log.
 #[derive(Clone, Debug)]
 pub struct Client {
     inner: Arc<Inner>,
@@ -113,6 +137,9 @@ impl Client {
     ///
     /// The client leaves `node` when it fails or redirects, and returns when it serves again.
     /// [Queries](Self::read) stay at a follower that redirects only commands.
+    ///
+    /// After a failure, the client tries `node` with one call every 1 to 4 s, once it has a
+    /// connection again. After two redirects in a row, it tries once per minute.
     #[must_use]
     pub fn near(&self, node: NodeId) -> Self {
         Self { nearest: Some(Arc::new(NearestNode::new(node))), ..self.clone() }

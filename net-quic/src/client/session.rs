@@ -69,6 +69,9 @@ pub struct SessionOptions {
     /// How long to wait for one node before retrying elsewhere; at least eight round trips. `None`,
     /// the default, means 5 s, because nodes report a new leader immediately, or 700 ms with older
     /// nodes that do not.
+    ///
+    /// The wait is also 700 ms while no node has reported an elected leader. It doubles after each
+    /// attempt without a response, and ends early when another node reports a new leader.
     #[doc(alias = "attempt_timeout")]
     pub attempt: Option<Duration>,
 }

@@ -166,6 +166,9 @@ impl ClusterDir {
     ///
     /// Do not wrap this in a timeout, for the reason given at [`start`](Self::start).
     ///
+    /// If the cluster uses host names, open the directory with the current IP addresses of the
+    /// initial members.
+    ///
     /// # Errors
     /// [`JoinError`]. Repeating the call resumes where it failed.
     ///

@@ -19,6 +19,39 @@
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! # Adding a host of many groups
+//!
+//! ```no_run
+//! use consensus_core::{GroupId, NodeId};
+//! use net_quic::{ClusterCa, ClusterDir, Role, membership::{Change, ChangeOptions}, node::{self, Host}};
+//! use std::{error::Error, net::SocketAddr, path::Path};
+//!
+//! const NEW: NodeId = NodeId(4);
+//!
+//! /// Once, on the machine that has `ca.key`.
+//! fn issue(dir: &Path) -> Result<(), Box<dyn Error>> {
+//!     let identity = ClusterCa::load(dir)?.issue(Role::Node(NEW))?;
+//!     Ok(identity.save(&dir.join("node-4.pem"), &dir.join("node-4.key"))?)
+//! }
+//!
+//! /// On the new machine.
+//! async fn start(cluster: &ClusterDir, address: SocketAddr, first_start: bool) -> Result<Host, Box<dyn Error>> {
+//!     let mut settings = cluster.host_settings(NEW)?;
+//!     if first_start {
+//!         node::init(&cluster.data(NEW), settings.cluster, NEW)?;
+//!     }
+//!     settings.listen = Some(address);
+//!     Ok(cluster.start_host(settings).await?)
+//! }
+//!
+//! /// After each replica's first start, which uses `ReplicaSettings::joining`.
+//! async fn add(cluster: &ClusterDir, host: &Host, groups: Vec<GroupId>, address: SocketAddr) -> Result<(), Box<dyn Error>> {
+//!     let change = Change::AddVoter(net_quic::member(NEW, host.disk(), address));
+//!     cluster.operator()?.ensure(&change, &ChangeOptions::default().with_groups(groups)).await?;
+//!     Ok(())
+//! }
+//! ```
 
 mod change;
 mod replacement;

@@ -146,6 +146,10 @@ impl TestCluster {
     /// Then compares their [checksums](StateMachine::checksum), or without those the bytes of their
     /// snapshots, and returns the index.
     ///
+    /// Without checksums, snapshots whose order varies count as different. A field that snapshots
+    /// omit is found only if the checksum covers it and some node has restored a snapshot, so
+    /// prefer [`assert_equal_states`](Self::assert_equal_states).
+    ///
     /// # Panics
     /// If two replicas differ, or cannot be compared.
     pub async fn converge(&self) -> Index {

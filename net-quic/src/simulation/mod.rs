@@ -12,6 +12,20 @@
 //! rustflags = ["--cfg", "tokio_unstable"]
 //! ```
 //!
+//! `RUSTFLAGS` and `target.*.rustflags` replace that line, so add the flag to them if you use them.
+//! Without the flag, two runs of a seed differ, and a panic fails the run even if the program
+//! catches it.
+//!
+//! # What is replaced
+//!
+//! | part | in a simulation |
+//! |---|---|
+//! | sockets, DNS | queues with a delay of 1 ms |
+//! | clocks | one paused tokio runtime per process; a wall clock per machine |
+//! | threads | tasks that start after a random delay; the log writer runs in steps |
+//! | random numbers | drawn from the seed. TLS session keys are not, so only the lengths of ciphertext repeat. |
+//! | disk | real files in a temporary directory. A power loss keeps or reverts each unsynced sector and name. |
+//!
 //! # How it works
 //!
 //! Every process has its own tokio runtime with a paused clock. The scheduler delivers the packets

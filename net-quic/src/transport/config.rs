@@ -87,6 +87,8 @@ pub struct Limits {
     /// The rate limit for sending a snapshot to one peer. Default 24 MiB/s, or 1 GiB in 43 s. With
     /// all nodes on one two-core machine, a transfer multiplies the p99 latency of requests by 1.6
     /// to 1.9 at this rate, by up to 2 at 32 MiB/s, and by up to 3 at 64 MiB/s.
+    ///
+    /// An interrupted transfer resumes within 10 minutes. After that, the newest snapshot is sent.
     pub snapshot_bytes_per_second: u64,
     /// The round-trip time assumed before the first measurement. Default 50 ms, so a lost first
     /// packet is retransmitted after about 150 ms.
@@ -103,6 +105,8 @@ pub struct Limits {
     #[doc(alias = "handshakes_per_address_max")]
     pub handshakes_from_one: usize,
     /// The most concurrent client connections. Default 1024.
+    ///
+    /// For thousands of clients, also raise `net.core.rmem_max` to 4 MiB.
     #[doc(alias = "clients_max")]
     pub clients: usize,
     /// The most concurrent client connections per certificate, so that a client that leaks

@@ -7,7 +7,3 @@ struct Databases;
 #[cfg(feature = "postgres")]
 #[doc = include_str!("../../../docs/guides/replicated-coordinator.md")]
 struct ReplicatedCoordinator;
-
-#[cfg(feature = "mysql")]
-#[doc = include_str!("../../../docs/reference/mysql.md")]
-struct Mysql;

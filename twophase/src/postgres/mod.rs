@@ -141,6 +141,15 @@ impl Settings {
 }
 
 /// Executes the work of a transaction in this database.
+///
+/// # Restrictions on the work
+///
+/// - The server rejects work that writes and also uses temporary objects, `LISTEN`, `NOTIFY` or
+///   `WITH HOLD` cursors, and work that changes or locks rows of foreign tables.
+/// - Work that only sends notifications counts as read-only, so they are delivered whatever the
+///   outcome.
+/// - A server reached through `dblink` commits on its own.
+/// - Session settings, session locks and prepared statements do not carry over to later work.
 pub trait Perform: Send + Sync + 'static {
     /// Executes `work` inside a transaction that has already begun. The implementation must neither
     /// end nor prepare the transaction. If the work changes nothing, the participant votes

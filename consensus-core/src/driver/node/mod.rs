@@ -3,6 +3,23 @@
 //! You give a [`Node`] a [`Store`], and then pass in time, messages and requests. It gives back
 //! messages and events. Each protocol crate re-exports these types and has a complete program in
 //! `examples/standalone.rs`. Snapshots and membership are in `docs/guides/own-transport.md`.
+//!
+//! # Snapshot transfers
+//!
+//! A leader retains up to `keep_bytes` (64 MiB) of log for a lagging peer. A peer that is further
+//! behind pulls the snapshot in messages of 16 KiB, which leave room for heartbeats on the same
+//! connection. A transfer resumes after a lost message or connection. To or from release 0.1.3, a
+//! snapshot is one message of at most 256 MiB.
+//!
+//! # Resources of 2PC and 3PC
+//!
+//! **A resource may forget a transaction** once it has applied the outcome. With `Kept::Log` and
+//! without `FoundPrepared`, it gets each commit once on top of the restored state. With
+//! `Kept::Resource`, outcomes are repeated after a restart: keep prepared transactions durable, and
+//! respond `Done` to the outcome of any other.
+//!
+//! Prefer [`Node::checkpoint_at`] to `Request::Checkpoint`, which must contain exactly the commits
+//! whose `Done` precedes it. Monitor [`Node::skipped_checkpoints`].
 
 mod adapter;
 mod block;

@@ -22,6 +22,22 @@ pub enum WriteStatus {
 ///
 /// A table from integers to byte strings is enough. Only one node may use it at a time. Test an
 /// implementation with [`check_store`](super::check_store).
+///
+/// A block holds the records of one step, or up to 16 MiB of a snapshot. Blocks have checksums,
+/// except those that release 0.1.3 wrote. [`Node::open`](super::Node::open) fails on an altered,
+/// misplaced or missing block, but **cannot detect that the newest blocks are missing**.
+///
+/// # Group commit
+///
+/// A store can finish its writes later. The node keeps stepping, and holds back the messages and
+/// events that depend on a pending write. Only `create`, `join` and `open` still wait.
+///
+/// 1. Implement `Store::start_append`: queue the block and return `WriteStatus::Pending`.
+/// 2. Sync on any thread, once for all nodes that share the disk.
+/// 3. Step those nodes. Each asks `Store::poll_durable` how far its blocks are durable.
+///
+/// `WalStore::open(dir)?.in_background(wake)` does this for one node, and calls `wake` when you
+/// must step.
 pub trait Store {
     /// A nonzero number that was drawn at random when the store was created, and never changes.
     /// Peers use it to tell a wiped store from the original.

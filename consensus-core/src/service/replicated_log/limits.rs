@@ -11,6 +11,9 @@ pub struct Limits {
     /// [`Refusal::Busy`]. Default: 65,536.
     pub calls_max: usize,
     /// Maximum size of a command. Default: 1 MiB + 64 KiB, enough for a 1 MiB value and its key.
+    ///
+    /// Larger commands are rejected as `TooLarge`. Keep this below
+    /// `net_quic::Limits::frame_bytes_max`.
     pub command_bytes_max: usize,
     /// Maximum number of open sessions. The least recently used session expires first. Default:
     /// 100,000.
@@ -19,6 +22,9 @@ pub struct Limits {
     /// determined by the log alone. A node that replays its log with a different limit rejects
     /// commands that were applied before. `net_quic::node::start_replica` persists the initial
     /// limit, and a node that joins later gets it from the group. Snapshots contain it too.
+    ///
+    /// A node that restarts with another limit keeps the first one and logs a warning. An initial
+    /// member that starts late also adopts the limit of its group, except on a host of many groups.
     pub sessions_max: usize,
     /// Whether followers serve reads. A follower needs two more message delays, to get the read
     /// index from the leader. Default: off, which redirects clients to the leader. They are also
@@ -33,6 +39,13 @@ pub struct Limits {
     /// size, if that is 1 MiB or more. This keeps the cost of snapshots proportional to the bytes
     /// written. From 150 on, a snapshot also waits for four times the last one's size or four times
     /// `snapshot_bytes`, whichever is less. Default: 150.
+    ///
+    /// Intervals of 4 MiB or more are up to a quarter longer, depending on the node ID, so that
+    /// nodes take their snapshots at different times.
+    ///
+    /// Shards have their own rule. From 1 MiB on, a shard writes a checkpoint only once that makes
+    /// 1.5 times its size of log obsolete (at most 64 MiB or its own size, whichever is larger). It
+    /// then drops the older entries without copying records.
     pub snapshot_growth_percent: u8,
     /// For simulations: leadership transfers and membership changes that the service requests on
     /// its own. Default: none.

@@ -1,6 +1,14 @@
 //! Tests for every algorithm of a contract. Each public function is one test, which panics if the
 //! algorithm fails it. [`contract_tests!`](crate::contract_tests) runs those that apply to the
 //! features of an algorithm, with its own seeds and options.
+//!
+//! | module | tests |
+//! |---|---|
+//! | [`common`] | safety and progress under faults; determinism; planted bugs |
+//! | [`register`] | durability of chosen values |
+//! | [`replicated_log`] | shared scenarios, membership, lost disks, quiescence, cancellation, allocations |
+//! | [`snapshots`] | stalled, failed and slow snapshot transfers of a replicated log |
+//! | [`atomic_commit`] | votes, read-only participants, checkpoints, unconfirmed outcomes |
 
 pub mod atomic_commit;
 pub mod common;

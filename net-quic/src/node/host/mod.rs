@@ -86,6 +86,30 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// A replica stops when its [`ReplicaNode`](super::ReplicaNode) is dropped or shut down, or when
 /// its application panics. It can then be started again, and other replicas are not affected. The
 /// host stops when it and all its replicas have been dropped.
+///
+/// # Isolation between groups
+///
+/// | if one group | the other groups |
+/// |---|---|
+/// | panics in its application | continue; `host.groups()` has the reason |
+/// | hangs in its application | continue within milliseconds. Its pending calls use only part of a client's quota; further calls are rejected as busy. |
+/// | receives too many messages | continue; its excess messages are dropped and retransmitted |
+/// | saturates a link | share the link: large messages wait in their group while the peer's queue is half full |
+/// | saturates the disk | continue; groups take turns in each sync |
+/// | has records in old WAL segments | continue, but the segments stay until that group takes a snapshot |
+/// | hits a disk failure | stop too |
+///
+/// **Stopped groups occupy the log.** To free old segments, the host copies the records of a failed
+/// or unstarted group to the end of the log. It does not copy more than 16 MiB, which would stall
+/// the other groups, nor more than 64 KiB if the disk lacks room for the records and one more
+/// segment. It then logs an error with the group ID. Start or delete that group, or the log grows
+/// until the disk is full.
+///
+/// **Applications run on tokio's blocking threads.** Those whose last eight batches took at most
+/// 200 µs each share one thread, because waking another would cost more. The thread count doubles
+/// when batches wait for 1 ms. If 512 applications hang, tokio's default pool is exhausted and the
+/// others stall. With more groups than that, build the runtime with
+/// `max_blocking_threads(groups + 512)`.
 #[derive(Clone)]
 pub struct Host {
     inner: Arc<Inner>,
