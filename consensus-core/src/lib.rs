@@ -7,8 +7,29 @@
 //! | storage | [`node::Store`] holds blocks and [`storage::Disk`] records; the write-ahead log (feature `wal`) serves as both |
 //! | drivers | [`node::Node`] runs a protocol on a `Store` in your own loop; `runtime` (feature `runtime`) runs it on a `Disk` with tokio |
 //!
-//! Each protocol crate re-exports `Node` and its types, so a program with its own transport need not
-//! depend on this crate.
+//! # Which layer to use
+//!
+//! | you want | use |
+//! |---|---|
+//! | a service with network, certificates and disk included | a [state machine](#services), started with `net_quic::ClusterDir::start` |
+//! | your own loop, transport and storage | [`node::Node`]. Each protocol crate re-exports it, so you need not depend on this crate. |
+//! | the tokio runtime over your own transport | `runtime::start_on` |
+//! | a new protocol or driver | [`Protocol`] and [`Stepper`], as shown [below](#for-authors-of-protocols-and-drivers) |
+//!
+//! # Features
+//!
+//! No feature is on by default, and the crate is then `no_std`. `net-quic` turns on `runtime` and
+//! `wal`.
+//!
+//! | feature | adds |
+//! |---|---|
+//! | `typed` | `typed`: state machines whose commands are Rust types |
+//! | `runtime` | `runtime`: the tokio node |
+//! | `wal` | `storage::wal`, `storage::snapshots` and `node::WalStore`: files on disk |
+//! | `check` | `check`: checkers of client histories |
+//! | `sim` | `sim`: the deterministic simulator; includes `check` |
+//! | `model` | `model`: the model checker |
+//! | `faults`, `simulated-platform` | planted bugs and the hooks of `net_quic::simulation`, only for tests |
 //!
 //! # Services
 //!
@@ -21,7 +42,7 @@
 //! | [`StateMachine`] | your service, with commands that are bytes, or with a large or on-disk state |
 //! | [`NodeId`], [`GroupId`], [`Index`], [`Epoch`] | identify a node, a group, a log entry and a leadership |
 //! | [`LogClock`] | deterministic time inside a state machine |
-//! | `runtime::Management` (feature `runtime`) | membership changes and leadership transfer |
+//! | `runtime::Management` (feature `runtime`) | leadership transfer; to change members, call `net_quic::Client::ensure` |
 //! | `sim::run_machine` (feature `sim`) | tests a state machine under crashes and partitions |
 //!
 //! # For authors of protocols and drivers

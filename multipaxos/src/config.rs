@@ -84,12 +84,14 @@ pub struct Options {
     /// Default 0.
     #[doc(alias = "learner_count")]
     pub learners: usize,
-    /// See [`Limits::snapshot_bytes`](consensus_core::service::replicated_log::Limits::snapshot_bytes).
+    /// The service takes a snapshot after it has applied this many bytes of commands. Default 0,
+    /// which leaves the interval to the node's own settings.
     pub snapshot_bytes: usize,
-    /// See [`Limits::unrest`](consensus_core::service::replicated_log::Limits::unrest).
+    /// For simulations: leadership transfers and membership changes that the service requests on
+    /// its own. Default: none.
     #[doc(alias = "churn")]
     pub unrest: Churn,
-    /// The planted bug, if any.
+    /// A planted bug, for the tests that must find it. Feature `faults`. Default: `None`.
     #[cfg(feature = "faults")]
     #[doc(alias = "planted_bug")]
     pub fault: Option<PlantedBug>,

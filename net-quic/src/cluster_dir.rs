@@ -237,10 +237,9 @@ impl ClusterDir {
         self.client_as(Role::Client)
     }
 
-    /// Creates a client that may also change the membership and the leader through
-    /// [`Management`](consensus_core::runtime::Management), as in
-    /// `cluster.operator()?.remove(NodeId(2), timeout)`. Must be called inside a tokio runtime, and
-    /// works until that runtime shuts down.
+    /// Creates a client that may also [change the membership](Client::ensure) and [transfer
+    /// leadership](consensus_core::runtime::Management::transfer_leadership). Must be called inside
+    /// a tokio runtime, and works until that runtime shuts down.
     ///
     /// # Errors
     /// If no socket can be opened, or the certificate cannot be read.

@@ -1,21 +1,35 @@
 //! Real nodes and their clients: QUIC with mutual TLS, certificates, and a log on disk.
 //!
-//! # Usage
+//! # Which layer to use
 //!
 //! **Start with [`ClusterDir`].** It creates a cluster, starts nodes with safe defaults, and makes
-//! clients. `docs/tutorial.md` has a complete program.
+//! clients. `docs/tutorial.md` has a complete program. For your own loop and transport, use the
+//! `Node` of a protocol crate instead of this crate.
 //!
 //! | to | use |
 //! |---|---|
 //! | start a node | [`ClusterDir::start`], which returns a [`node::ReplicaNode`] |
 //! | call the service | [`ClusterDir::client`], then [`Client::session_pool`], or `Client::typed` (feature `typed`) |
 //! | work only on the leader | [`node::ReplicaNode::while_leading`] |
-//! | add, move or remove a member; replace a disk | [`ClusterDir::join`], [`ClusterDir::rejoin`], [`membership`] |
+//! | add, move or remove a member | [`ClusterDir::operator`], then [`Client::ensure`] |
+//! | start a new member, or one that has lost its disk | [`ClusterDir::join`], [`ClusterDir::rejoin`] |
 //! | back up and restore | [`backup`], [`recovery`] |
 //! | run many groups | [`ClusterDir::start_host`] |
 //! | commit across databases | [`ClusterDir::start_participant`], [`Client::transactions`] |
 //! | print an error with its causes | [`explain`] |
 //! | test a service | `testing::TestCluster` (feature `processes`) |
+//!
+//! # Features
+//!
+//! No feature is on by default.
+//!
+//! | feature | adds |
+//! |---|---|
+//! | `typed` | `Client::typed` and `TypedClient`: calls with Rust types |
+//! | `monitor` | a node's `monitor`, `metrics` and `readiness`: Prometheus metrics and health checks over HTTP |
+//! | `processes` | the modules `testing` and `processes`: real nodes in tests |
+//! | `simulation` | the module `simulation`: whole nodes in virtual time |
+//! | `hostile` | peers that violate the wire protocol, only for this repository's tests |
 //!
 //! # Lower layers
 //!

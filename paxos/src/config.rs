@@ -53,14 +53,16 @@ pub struct Options {
     /// as busy. Must not be zero. Default: 65,536.
     #[doc(alias = "in_flight_max")]
     pub running_max: usize,
-    /// Number of keys that one `Reclaim` rewrites, or more if needed to keep up with log growth. At
-    /// least 1. Default: 256.
+    /// Number of keys that one step of log compaction (`Reclaim`) rewrites, or more if needed to
+    /// keep up with log growth. At least 1. Default: 256.
     #[doc(alias = "reclaim_keys_per_step")]
     pub reclaim_step: usize,
-    /// Limits of the register service that harnesses run on this protocol.
+    /// Limits of the register service that serves the clients of real nodes. A
+    /// [`Node`](crate::Node) has no service. Default: the defaults of each limit, such as 65,536
+    /// pending calls.
     #[doc(alias = "service_limits")]
     pub service: consensus_core::service::register::Limits,
-    /// The injected bug, if any.
+    /// A planted bug, for the tests that must find it. Feature `faults`. Default: `None`.
     #[cfg(feature = "faults")]
     #[doc(alias = "planted_bug")]
     pub fault: Option<PlantedBug>,

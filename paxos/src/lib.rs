@@ -1,5 +1,16 @@
 //! Single-decree Paxos for any number of independent instances, with reads.
 //!
+//! # Which layer to use
+//!
+//! | you want | start a node with | guide |
+//! |---|---|---|
+//! | a service with network, certificates and disk included | `net_quic::node::start` with the settings of a `ClusterDir` | `docs/guides/registers.md` |
+//! | your own loop, transport and storage | [`Node`], as shown below | `docs/guides/own-transport.md` |
+//! | the tokio runtime over your own transport | `consensus_core::runtime::start_on` | the documentation of `runtime` |
+//!
+//! Every layer runs [`Paxos`] and takes the same [`Options`]. Only authors of drivers and
+//! transports need [`Config`], [`Message`], [`Record`] and [`Protocol`].
+//!
 //! # Usage
 //!
 //! This crate is enough by itself. A [`Node`] has no threads, sockets or clock: you pass in time,
@@ -28,13 +39,17 @@
 //! }
 //! ```
 //!
-//! The [example](#example) has several nodes, a crash and a restart. The guide is
-//! `docs/guides/own-transport.md`.
+//! The [example](#example) has several nodes, a crash and a restart.
 //!
-//! ## With networking included
+//! # Features
 //!
-//! A service needs two names: [`Paxos`], and [`Options`] to tune it. `docs/guides/registers.md`
-//! shows how to start nodes and call them.
+//! No feature is on by default, and the crate is then `no_std`.
+//!
+//! | feature | adds |
+//! |---|---|
+//! | `wal` | `WalStore`, which keeps a [`Node`] in a directory |
+//! | `sim`, `model` | the simulator and the model checker of `consensus_core` |
+//! | `faults` | planted bugs, only for tests |
 //!
 //! The rest of this page describes the algorithm.
 //!

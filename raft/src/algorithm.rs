@@ -63,7 +63,7 @@ pub struct Options {
     /// its own. Default: none.
     #[doc(alias = "churn")]
     pub unrest: Churn,
-    /// A planted bug.
+    /// A planted bug, for the tests that must find it. Feature `faults`. Default: `None`.
     #[cfg(feature = "faults")]
     pub fault: Option<crate::PlantedBug>,
 }

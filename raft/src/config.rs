@@ -54,7 +54,7 @@ pub struct Config {
     /// Maximum payload bytes of uncommitted commands at a leader. Further commands are rejected as
     /// busy. Default 64 MiB.
     pub uncommitted_bytes_max: usize,
-    /// A planted bug.
+    /// A planted bug, for the tests that must find it. Feature `faults`.
     #[cfg(feature = "faults")]
     pub fault: Option<crate::PlantedBug>,
 }

@@ -23,7 +23,9 @@ pub enum Mode {
 /// Cluster-wide options.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Options {
-    /// The termination protocol for orphaned transactions. Default: [`Mode::Classic`].
+    /// How the participants finish a transaction whose coordinator has failed. Must be the same on
+    /// every node. Default: [`Mode::Classic`], which is **not atomic in a partition**; use
+    /// [`Mode::Quorum`] in production.
     pub mode: Mode,
     /// The only node that may coordinate, or `None` if every node may. Default: node 1.
     pub coordinator: Option<NodeId>,
@@ -55,13 +57,16 @@ pub struct Options {
     /// acknowledged them. Default: 4,096.
     #[doc(alias = "retained_outcomes_max")]
     pub remembered_max: usize,
-    /// Number of records that one `Reclaim` may rewrite. At least 1. Default: 256.
+    /// Number of records that one step of log compaction (`Reclaim`) may rewrite. At least 1.
+    /// Default: 256.
     #[doc(alias = "reclaim_records_max")]
     pub reclaim_step: usize,
-    /// Limits of the bank that harnesses run on this protocol.
+    /// Limits of the service on real nodes. `calls_max` applies to any participant, and the other
+    /// fields only to the built-in bank. Default: the defaults of each limit, such as 65,536
+    /// pending calls.
     #[doc(alias = "service_limits")]
     pub service: Limits,
-    /// The injected bug, if any.
+    /// A planted bug, for the tests that must find it. Feature `faults`. Default: `None`.
     #[cfg(feature = "faults")]
     pub fault: Option<PlantedBug>,
 }

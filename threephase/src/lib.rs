@@ -1,6 +1,18 @@
 //! Three-phase commit: either all participants commit their part of a transaction, or none does,
 //! and the surviving participants can finish it without the coordinator.
 //!
+//! # Which layer to use
+//!
+//! | you want | start a node with | guide |
+//! |---|---|---|
+//! | a service with network, certificates and disk included | `net_quic::ClusterDir::start_participant_with` | `docs/guides/databases.md` |
+//! | your own loop, transport and storage | [`Node`], as shown below | `docs/guides/own-transport.md` |
+//! | the tokio runtime over your own transport | `consensus_core::runtime::start_on` | the documentation of `runtime` |
+//!
+//! Every layer runs [`ThreePhase`] and takes the same [`Options`]. **Set [`Options::mode`] to
+//! [`Mode::Quorum`] on every node**: the default is not atomic in a partition. Only authors of
+//! drivers and transports need [`Config`], [`Message`], [`Record`] and [`Protocol`].
+//!
 //! # Usage
 //!
 //! This crate is enough by itself. A [`Node`] has no threads, sockets or clock: you pass in time,
@@ -39,14 +51,17 @@
 //! }
 //! ```
 //!
-//! The [example](#example) has several nodes, a crash and a restart. The guide is
-//! `docs/guides/own-transport.md`.
+//! The [example](#example) has several nodes, a crash and a restart.
 //!
-//! ## With networking included
+//! # Features
 //!
-//! A service needs [`ThreePhase`], [`Options`] and [`Mode`]. **Set [`Options::mode`] to
-//! [`Mode::Quorum`] on every node**: the default is not atomic in a partition. Start a node with
-//! `net_quic::ClusterDir::start_participant_with`, as in `docs/guides/databases.md`.
+//! No feature is on by default, and the crate is then `no_std`.
+//!
+//! | feature | adds |
+//! |---|---|
+//! | `wal` | `WalStore`, which keeps a [`Node`] in a directory |
+//! | `sim`, `model` | the simulator and the model checker of `consensus_core` |
+//! | `faults` | planted bugs, only for tests |
 //!
 //! The rest of this page describes the algorithm.
 //!

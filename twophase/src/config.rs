@@ -59,7 +59,9 @@ impl Field for Presumption {
 pub struct Options {
     /// The only node that may coordinate, or `None` if every node may. Default: node 1.
     pub coordinator: Option<NodeId>,
-    /// The presumption for new transactions. Default: [`Presumption::Abort`].
+    /// The outcome that a coordinator presumes for a transaction of which it has no record. That
+    /// outcome needs fewer forced writes and messages. A change applies to new transactions.
+    /// Default: [`Presumption::Abort`].
     pub presumption: Presumption,
     /// Enables the read-only optimization: a participant with nothing to undo or redo skips the
     /// second phase. Default: on. Has no effect under [`Presumption::Nothing`].
@@ -108,13 +110,16 @@ pub struct Options {
     /// acknowledged them. Default: 4,096.
     #[doc(alias = "retained_outcomes_max")]
     pub remembered_max: usize,
-    /// Number of records that one `Reclaim` may rewrite. At least 1. Default: 256.
+    /// Number of records that one step of log compaction (`Reclaim`) may rewrite. At least 1.
+    /// Default: 256.
     #[doc(alias = "reclaim_records_max")]
     pub reclaim_step: usize,
-    /// Limits of the bank that harnesses run on this protocol.
+    /// Limits of the service on real nodes. `calls_max` applies to any participant, and the other
+    /// fields only to the built-in bank. Default: the defaults of each limit, such as 65,536
+    /// pending calls.
     #[doc(alias = "service_limits")]
     pub service: Limits,
-    /// The injected bug, if any.
+    /// A planted bug, for the tests that must find it. Feature `faults`. Default: `None`.
     #[cfg(feature = "faults")]
     pub fault: Option<PlantedBug>,
 }

@@ -1,5 +1,17 @@
 //! Two-phase commit: either all participants commit their part of a transaction, or none does.
 //!
+//! # Which layer to use
+//!
+//! | you want | start a node with | guide |
+//! |---|---|---|
+//! | a service with network, certificates and disk included | `net_quic::ClusterDir::start_participant` | `docs/guides/databases.md` |
+//! | your own loop, transport and storage | [`Node`], as shown below | `docs/guides/own-transport.md` |
+//! | the tokio runtime over your own transport | `consensus_core::runtime::start_on` | the documentation of `runtime` |
+//!
+//! Every layer runs [`TwoPhase`] and takes the same [`Options`]. [`ReplicatedTwoPhase`] replicates
+//! the coordinator. A participant is a database or a [custom resource](#custom-resources). Only
+//! authors of drivers and transports need [`Config`], [`Message`], [`Record`] and [`Protocol`].
+//!
 //! # Usage
 //!
 //! This crate is enough by itself. A [`Node`] has no threads, sockets or clock: you pass in time,
@@ -36,18 +48,18 @@
 //! }
 //! ```
 //!
-//! The [example](#example) has several nodes, a crash and a restart. The guide is
-//! `docs/guides/own-transport.md`.
+//! The [example](#example) has several nodes, a crash and a restart.
 //!
-//! ## With networking included
+//! # Features
 //!
-//! | name | purpose |
+//! No feature is on by default, and the crate is then `no_std`.
+//!
+//! | feature | adds |
 //! |---|---|
-//! | [`TwoPhase`], [`ReplicatedTwoPhase`] | the protocol, with a single or a replicated coordinator |
-//! | [`Options`] | timeouts and limits |
-//! | `postgres`, `mysql` (features of the same names) | databases as participants; see also [custom resources](#custom-resources) |
-//!
-//! Start a node with `net_quic::ClusterDir::start_participant`, as in `docs/guides/databases.md`.
+//! | `wal` | `WalStore`, which keeps a [`Node`] in a directory |
+//! | `postgres`, `mysql` | the modules of the same names: databases as participants |
+//! | `sim`, `model` | the simulator and the model checker of `consensus_core` |
+//! | `faults` | planted bugs, only for tests |
 //!
 //! The rest of this page describes the algorithm.
 //!

@@ -42,6 +42,8 @@ pub struct Options<H: Hosting> {
     pub snapshot_part: usize,
     /// A planted bug: a batch that wrote nothing releases its messages and events immediately,
     /// without proof of leadership. A deposed leader then responds from stale state.
+    ///
+    /// Feature `faults`.
     #[cfg(feature = "faults")]
     #[doc(alias = "skips_leadership_proof")]
     pub unproven: bool,

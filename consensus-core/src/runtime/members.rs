@@ -91,6 +91,9 @@ fn decode_result<T: Field>(result: Bytes) -> Result<T, ManageError> {
 /// Requests to change a group's members or leader. Implemented by a node's own [`Handle`], and by an
 /// operator's client over the network.
 ///
+/// **With `net-quic`, change members with `Client::ensure`**, which combines these steps and can be
+/// repeated after an error.
+///
 /// A new node is added as a learner, catches up, and is promoted; an old one is removed:
 ///
 /// ```

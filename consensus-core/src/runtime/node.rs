@@ -133,13 +133,10 @@ pub struct Running<A: Algorithm> {
     exit_rx: watch::Receiver<Option<Result<(), String>>>,
 }
 
-/// Recovers the protocol from its records, and starts the node's tasks on the caller's runtime.
-///
-/// For nodes with their own transport. Otherwise prefer `net_quic::ClusterDir::start`.
+/// Like [`start_on`], with the protocol's built-in service and no snapshot store.
 ///
 /// # Errors
-/// If the configuration is invalid, or the log is not a valid log of this protocol. The disk is
-/// then dropped unchanged.
+/// As [`start_on`].
 ///
 /// # Panics
 /// Outside a tokio runtime.
@@ -170,13 +167,14 @@ pub struct Context<'a> {
     pub records: Option<&'a GroupRecords>,
 }
 
-/// Like [`start`], with the caller's service instead of the test harnesses' one, and an optional
-/// snapshot store.
+/// Recovers the protocol from its records, and starts the node's tasks on the caller's runtime,
+/// with the given service and an optional snapshot store.
 ///
 /// For nodes with their own transport. Otherwise prefer `net_quic::ClusterDir::start`.
 ///
 /// # Errors
-/// As [`start`].
+/// If the configuration is invalid, or the log is not a valid log of this protocol. The disk is
+/// then dropped unchanged.
 ///
 /// # Panics
 /// Outside a tokio runtime.

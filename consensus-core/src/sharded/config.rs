@@ -49,6 +49,8 @@ pub struct Options<G: LogAlgorithm, C: CommitAlgorithm> {
     #[doc(alias = "snapshot_part_bytes")]
     pub snapshot_part: usize,
     /// The planted bug, if any.
+    ///
+    /// Feature `faults`.
     #[cfg(feature = "faults")]
     pub fault: Option<super::PlantedBug>,
 }

@@ -13,7 +13,7 @@ use consensus_core::GroupId;
 
 impl Host {
     /// Stops this node's replica of a group and removes it permanently: its log records are
-    /// released and its snapshots deleted. [Remove](consensus_core::runtime::Management::remove)
+    /// released and its snapshots deleted. [Remove](crate::Client::ensure)
     /// the node from the group's membership first.
     ///
     /// The node can return later with a [joining](super::ReplicaSettings::joining) replica. That
