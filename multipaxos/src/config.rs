@@ -217,7 +217,7 @@ impl Config {
 pub enum ConfigError {
     /// The node is not a member, so no other node would contact it.
     #[doc(alias = "NotAMember")]
-    #[error("node {0} is not among the members; name it there")]
+    #[error("node {0} is not a member: add node {0} to the members")]
     Stranger(NodeId),
     /// The quorum sizes are unreachable, or the quorums need not intersect.
     #[error(transparent)]

@@ -187,7 +187,7 @@ impl Config {
 #[non_exhaustive]
 pub enum ConfigError {
     /// The node is not a member of the cluster.
-    #[error("node {0} is not one of the members")]
+    #[error("node {0} is not a member: add node {0} to the members")]
     NotAMember(NodeId),
     /// The quorums might not intersect, or cannot be formed.
     #[error(transparent)]

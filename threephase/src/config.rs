@@ -186,7 +186,7 @@ pub(crate) fn backoff(base: Duration, round: u32) -> RangeInclusive<Duration> {
 #[non_exhaustive]
 pub enum ConfigError {
     /// The node is not a member of the cluster.
-    #[error("node {0} is not one of the members")]
+    #[error("node {0} is not a member: add node {0} to the members")]
     NotAMember(NodeId),
     /// The named option must not be zero.
     #[error("{0} must be more than zero")]

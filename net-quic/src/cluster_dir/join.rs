@@ -42,7 +42,7 @@ pub enum JoinError {
     #[error(
         "node {node} is an initial member and cannot join: start it with `ClusterDir::start`; if \
          its disk is lost, call `ClusterDir::rejoin`, or \
-         remove it (`operator()?.remove`) and join under a node ID that the \
+         remove it (`Client::ensure`) and join under a node ID that the \
          cluster has never had"
     )]
     #[doc(alias = "InitialMember")]

@@ -45,7 +45,7 @@ async fn check_backup_and_restore(algorithm: &str, other_algorithm: &str) {
         directory.expect_exit(0, &args)
     };
     let output = tokio::task::block_in_place(|| backup("state.backup"));
-    assert!(output.contains("is whole"), "{output}");
+    assert!(output.contains("is valid"), "{output}");
     load.wait_for_writes(50).await;
     let total_writes = load.finish().await;
     // The cluster keeps serving, and a later backup succeeds too. It is written through a symlink

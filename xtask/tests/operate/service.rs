@@ -51,7 +51,7 @@ async fn nodes_of_a_service_are_reached_by_its_directory() {
     let table = run(0, &["inspect"]);
     assert!(table.contains("leader"), "{table}");
     let output = run(0, &["backup", "state.backup"]);
-    assert!(output.contains("is whole"), "{output}");
+    assert!(output.contains("is valid"), "{output}");
 
     let leader = cluster.leader().await;
     let follower = [1, 2, 3].map(NodeId).into_iter().find(|id| *id != leader);

@@ -125,7 +125,7 @@ async fn backup_under_load_is_consistent_and_restores_to_another_shard_count() {
     assert!(output.contains("has keys already"), "{output}");
     old_cluster.kill_all();
 
-    assert!(run(0, &["backup", "--verify", "shards.backup"]).contains("is whole"));
+    assert!(run(0, &["backup", "--verify", "shards.backup"]).contains("is valid"));
     let intact_bytes = fs::read(directory.0.join("shards.backup")).unwrap();
     fs::write(directory.0.join("cut.backup"), &intact_bytes[..intact_bytes.len() / 2]).unwrap();
     assert!(run(1, &["backup", "--verify", "cut.backup"]).contains("ends early"));

@@ -150,7 +150,7 @@ fn show_backup(backup: &Backup) {
     let voters = manifest.newest().1.voters.iter();
     let voters: Vec<_> = voters.map(|member| member.node.to_string()).collect();
     crate::output::showln!(
-        "{} is whole: {} bytes, everything up to entry {} (epoch {}) of cluster {}, nodes {}",
+        "{} is valid: {} bytes, everything up to entry {} (epoch {}) of cluster {}, nodes {}",
         backup.file().display(),
         manifest.size,
         manifest.index,
@@ -163,7 +163,7 @@ fn show_backup(backup: &Backup) {
 fn show_groups(backup: &GroupsBackup) {
     let manifests = || backup.groups().iter().map(|(id, group)| (id, group.manifest()));
     crate::output::showln!(
-        "{} is whole: {} bytes, {} groups of cluster {}",
+        "{} is valid: {} bytes, {} groups of cluster {}",
         backup.file().display(),
         manifests().map(|(_, manifest)| manifest.size).sum::<u64>(),
         backup.groups().len(),
@@ -177,7 +177,7 @@ fn show_groups(backup: &GroupsBackup) {
 
 fn show_shards(backup: &ShardBackup) {
     crate::output::showln!(
-        "{} is whole: {} bytes, {} keys of the {} shards of cluster {}",
+        "{} is valid: {} bytes, {} keys of the {} shards of cluster {}",
         backup.file().display(),
         backup.bytes(),
         backup.keys(),
