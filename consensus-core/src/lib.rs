@@ -192,12 +192,10 @@ mod util;
 pub mod wire;
 
 // 2. Node runtime and storage.
-// Declared here because `platform` is hidden, which would hide these types from the API check.
 #[cfg(feature = "wal")]
 #[path = "platform/file_system.rs"]
 mod file_system;
 #[cfg(any(feature = "wal", feature = "runtime"))]
-#[doc(hidden)]
 pub mod platform;
 #[cfg(feature = "runtime")]
 pub mod runtime;
@@ -245,10 +243,13 @@ pub use types::quorum::{Flexible, Joint, Members, QuorumError, Tally, majority};
 pub use types::time::Time;
 #[doc(hidden)]
 pub use util::hashed;
+#[doc(hidden)]
 pub use util::hot_vec;
 pub use util::ignored_in_eq::IgnoredInEq;
 pub use util::quantity;
+#[doc(hidden)]
 pub use util::sorted;
+#[doc(hidden)]
 pub use util::text;
 pub use wire::{Class, DecodeError, Decoder, Field, Wire};
 
@@ -256,11 +257,11 @@ pub use wire::{Class, DecodeError, Decoder, Field, Wire};
 #[doc(no_inline)]
 pub use apps::{bank, kv};
 #[allow(deprecated)]
+#[doc(hidden)]
 pub use compat::lane;
 // A type alias would warn, but has no constructor: `Aside(value)` would no longer compile.
 #[doc(no_inline)]
 pub use service::replicated_log::session;
-#[doc(no_inline)]
 pub use util::ignored_in_eq::IgnoredInEq as Aside;
 
 /// Whether a planted bug is enabled: `planted!(options.fault, PlantedBug::Name)`. Constant false in

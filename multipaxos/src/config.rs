@@ -259,6 +259,7 @@ pub enum ConfigError {
 /// papers.
 #[cfg(feature = "faults")]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[doc(hidden)]
 pub enum PlantedBug {
     /// A promise is sent before it is durable. After a power loss the acceptor accepts under an
     /// older ballot, although it told a newer leader that it had accepted nothing.

@@ -239,6 +239,7 @@ impl HeartbeatState {
 impl MultiPaxos {
     /// A planted bug: a lagging node catches up only from the members that its own log lists.
     #[cfg(feature = "faults")]
+    #[doc(hidden)]
     pub const fn ask_only_listed_members(&mut self) {
         self.heartbeats.asks_only_listed_members = true;
     }

@@ -9,6 +9,7 @@ impl Identity {
     ///
     /// # Errors
     /// As `with_crl_file`.
+    #[doc(hidden)]
     #[deprecated(note = "renamed to `with_crl_file`")]
     pub fn revoking_those_in(self, file: &Path) -> Result<Self, NetError> {
         self.with_crl_file(file)
@@ -17,6 +18,7 @@ impl Identity {
 
 impl<A: Runnable> RunningNode<A> {
     /// The former name of [`is_quiescent`](Self::is_quiescent).
+    #[doc(hidden)]
     #[deprecated(note = "renamed to `is_quiescent`")]
     #[must_use]
     pub fn is_resting(&self) -> bool {

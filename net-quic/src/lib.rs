@@ -57,6 +57,7 @@ pub mod cluster_dir;
 mod compat;
 mod error;
 #[cfg(feature = "hostile")]
+#[doc(hidden)]
 pub mod hostile;
 #[cfg(doctest)]
 mod manual;
@@ -70,6 +71,7 @@ pub mod recovery;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 #[path = "compat/site.rs"]
+#[doc(hidden)]
 pub mod site;
 pub mod status;
 #[cfg(feature = "processes")]

@@ -201,6 +201,7 @@ pub enum ConfigError {
 /// violates one rule of the paper.
 #[cfg(feature = "faults")]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[doc(hidden)]
 pub enum PlantedBug {
     /// A promise is sent before it is durable. After a power loss, the acceptor accepts an older
     /// ballot although it told a newer proposer that it had accepted nothing.

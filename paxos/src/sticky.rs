@@ -76,6 +76,7 @@ impl StickyNegotiation {
 #[cfg(feature = "faults")]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum StickyBug {
     /// A proposer that adopted a value also gets round 0.
     AdopterOwnsRoundZero,
@@ -90,6 +91,7 @@ pub enum StickyBug {
 impl Paxos {
     /// Injects a bug. Call this before the first input.
     #[cfg(feature = "faults")]
+    #[doc(hidden)]
     pub fn plant(&mut self, bug: StickyBug) {
         self.sticky_bug = Some(bug);
         if bug == StickyBug::RoundZeroSurvivesRestart {

@@ -6,6 +6,7 @@ use consensus_core::{Boot, Lsn, Protocol, RecoverError};
 
 /// The former name of [`PlantedBug`](crate::PlantedBug).
 #[cfg(feature = "faults")]
+#[doc(hidden)]
 #[deprecated(note = "renamed to `PlantedBug`")]
 pub type Fault = crate::PlantedBug;
 
@@ -14,6 +15,7 @@ impl Raft {
     ///
     /// # Errors
     /// As [`Protocol::recover`].
+    #[doc(hidden)]
     #[deprecated(
         note = "use `raft::Node`, or call `<Raft as Protocol>::recover` and then `Algorithm::set_own_disk`; without that, a node that replaces a lost disk votes in place of that disk"
     )]

@@ -2,6 +2,7 @@
 
 /// The bugs that can be planted. Each violates one rule of the paper.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[doc(hidden)]
 pub enum PlantedBug {
     /// A vote is sent before it is durable. After a power loss the voter can vote again in the same
     /// term [Ongaro14 §3.8].

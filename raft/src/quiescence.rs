@@ -44,6 +44,7 @@ impl Raft {
     /// consent.
     #[cfg(feature = "faults")]
     #[doc(alias = "quiesce_without_consent")]
+    #[doc(hidden)]
     pub const fn rest_alone(&mut self) {
         self.quiesces_without_consent = true;
     }

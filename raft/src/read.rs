@@ -158,6 +158,7 @@ impl Raft {
     /// Plants a bug in a leader, for the rest of its term: a read request counts as a response to
     /// the latest heartbeat round, so it confirms other reads and extends the lease.
     #[cfg(feature = "faults")]
+    #[doc(hidden)]
     pub fn count_read_requests_as_heartbeats(&mut self) {
         if let Role::Leader(leader) = &mut self.role {
             leader.reads.requests_count_as_heartbeats = true;

@@ -197,6 +197,7 @@ pub enum ConfigError {
 /// violates one rule of the protocol.
 #[cfg(feature = "faults")]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[doc(hidden)]
 pub enum PlantedBug {
     /// A yes vote is sent before its record is durable.
     VoteBeforeDisk,

@@ -249,6 +249,7 @@ pub enum ConfigError {
 /// violates one rule of the protocol.
 #[cfg(feature = "faults")]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[doc(hidden)]
 pub enum PlantedBug {
     /// A yes vote is sent before the `Prepared` record is durable. The transaction commits, and a
     /// power loss makes the participant forget its vote.

@@ -28,6 +28,7 @@
 //! and events, then the nodes. A property that depends on the interleaving of several nodes'
 //! records cannot be checked this way. Panics and unrecoverable disks also count as violations.
 
+#[doc(hidden)]
 pub mod commit;
 mod host;
 mod memo;

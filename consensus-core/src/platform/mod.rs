@@ -1,15 +1,19 @@
-//! The clocks, threads, random numbers and files of a node.
+//! The clocks, threads, random numbers and files of a node. Feature `wal` or `runtime`.
 //!
 //! Node code reaches the operating system through this module, so that the whole-node simulator
 //! (`net_quic::simulation`) can replace it for the calling thread. Without the feature
 //! `simulated-platform` nothing can be replaced, and every function is a direct call.
 
 #[cfg(feature = "wal")]
+#[doc(hidden)]
 mod file_faults;
+#[doc(hidden)]
 mod planted;
 
 #[cfg(feature = "wal")]
+#[doc(hidden)]
 pub use file_faults::{FileFaults, FileOperation};
+#[doc(hidden)]
 pub use planted::NodeBug;
 
 #[cfg(feature = "wal")]
@@ -22,6 +26,7 @@ use std::{
 
 /// One process of a simulation.
 #[doc(alias = "SimulatedProcess")]
+#[doc(hidden)]
 pub trait Simulated: Any + Send + Sync + core::fmt::Debug {
     /// The monotonic clock, for code that does not depend on tokio.
     fn now(&self) -> Instant;
@@ -49,6 +54,7 @@ pub trait Simulated: Any + Send + Sync + core::fmt::Debug {
 }
 
 /// Work that has a thread of its own in production and runs in steps in a simulation.
+#[doc(hidden)]
 pub trait Worker: Send + Sync {
     /// Runs until the work has to wait, and returns whether it has finished. An urgent step skips
     /// simulated latencies and waits only for new input.
@@ -63,6 +69,7 @@ std::thread_local! {
 
 /// Runs `job` as part of `process`.
 #[cfg(feature = "simulated-platform")]
+#[doc(hidden)]
 pub fn enter<T>(process: Arc<dyn Simulated>, job: impl FnOnce() -> T) -> T {
     struct RestoreGuard(Option<Arc<dyn Simulated>>);
     impl Drop for RestoreGuard {
@@ -78,6 +85,7 @@ pub fn enter<T>(process: Arc<dyn Simulated>, job: impl FnOnce() -> T) -> T {
 #[inline]
 #[must_use]
 #[doc(alias = "simulated_process")]
+#[doc(hidden)]
 pub fn simulated() -> Option<Arc<dyn Simulated>> {
     #[cfg(feature = "simulated-platform")]
     let current_process =
@@ -93,7 +101,7 @@ pub fn wall_clock() -> SystemTime {
     simulated().map_or_else(SystemTime::now, |process| process.wall_clock())
 }
 
-/// The file system that a node uses unless its settings name another.
+/// The file system that a node uses unless its settings name another. Feature `wal`.
 #[cfg(feature = "wal")]
 #[must_use]
 #[doc(alias = "file_system")]
@@ -107,6 +115,7 @@ pub fn files() -> Arc<dyn FileSystem> {
 /// # Panics
 /// Outside a tokio runtime.
 #[cfg(feature = "runtime")]
+#[doc(hidden)]
 pub fn spawn_blocking<T: Send + 'static>(
     job: impl FnOnce() -> T + Send + 'static,
 ) -> tokio::task::JoinHandle<T> {

@@ -56,6 +56,7 @@
 
 mod algorithm;
 mod checkpoint;
+#[doc(hidden)]
 pub mod command;
 mod compaction;
 pub(crate) mod config;

@@ -10,6 +10,7 @@ use alloc::boxed::Box;
 ///
 /// # Errors
 /// As [`start_on`].
+#[doc(hidden)]
 #[deprecated(
     note = "use `start_on` with `Context::own_disk`; without it, a node that replaces a lost disk votes in place of that disk"
 )]
@@ -25,6 +26,7 @@ pub fn start_with<A: Runnable, T: Transport<A::Message>>(
 ///
 /// # Errors
 /// As [`start_on`].
+#[doc(hidden)]
 #[deprecated(
     note = "use `start_on` with `Context::own_disk`; without it, a node that replaces a lost disk votes in place of that disk"
 )]
@@ -42,6 +44,7 @@ pub fn start_resting<A: Runnable, T: Transport<A::Message>>(
 ///
 /// # Errors
 /// As [`start_on`].
+#[doc(hidden)]
 #[deprecated(
     note = "use `start_on` with `Context::own_disk`; without it, a node that replaces a lost disk votes in place of that disk"
 )]

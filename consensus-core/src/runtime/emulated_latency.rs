@@ -18,6 +18,7 @@ const IN_FLIGHT_MAX: usize = 65_536;
 /// Clones share the same table.
 #[derive(Clone, Debug)]
 #[doc(alias = "LatencyTable")]
+#[doc(hidden)]
 pub struct Distances(Arc<Mutex<Latencies>>);
 
 #[derive(Debug)]
@@ -105,6 +106,7 @@ impl<M: Wire + Send + 'static> Transport<M> for LatencyTransport<M> {
 /// # Panics
 /// Outside a tokio runtime, or if `node_count` is not a valid number of members.
 #[doc(alias = "cluster_with_latency")]
+#[doc(hidden)]
 pub fn distant_cluster<A: Runnable>(
     node_count: u16,
     protocol_options: &A::Options,

@@ -8,6 +8,7 @@ use core::time::Duration;
 
 /// A transport to nodes of the same process. A full inbox drops its oldest messages.
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct Peers<M> {
     node: NodeId,
     peers: Vec<Peer<M>>,
@@ -62,6 +63,7 @@ impl<M: Wire + Send + 'static> Transport<M> for Peers<M> {
 ///
 /// # Panics
 /// Outside a tokio runtime, or if `node_count` is not a valid number of members.
+#[doc(hidden)]
 pub fn cluster<A: Runnable>(
     node_count: u16,
     protocol_options: &A::Options,
@@ -80,6 +82,7 @@ pub fn cluster<A: Runnable>(
 /// # Panics
 /// If `node_count` is not a valid number of members.
 #[doc(alias = "node_parts")]
+#[doc(hidden)]
 pub fn parts<A: Runnable>(
     node_count: u16,
     protocol_options: &A::Options,

@@ -140,6 +140,7 @@ pub struct Running<A: Algorithm> {
 ///
 /// # Panics
 /// Outside a tokio runtime.
+#[doc(hidden)]
 pub fn start<A: Runnable, T: Transport<A::Message>>(
     parts: NodeParts<A, T>,
 ) -> Result<Running<A>, NodeError> {

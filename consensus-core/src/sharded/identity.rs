@@ -12,6 +12,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     /// A planted bug: a snapshot carries the membership that was appended last, instead of the
     /// membership at its last index.
     #[cfg(feature = "faults")]
+    #[doc(hidden)]
     pub fn send_appended_membership(&mut self) {
         for host in self.shards.values_mut() {
             host.protocol.sends_appended_membership = true;

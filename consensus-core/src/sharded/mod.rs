@@ -247,6 +247,7 @@ pub enum Event {
 /// Bugs that can be planted, to show that the checks find them. Each breaks one rule of this module.
 #[cfg(feature = "faults")]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[doc(hidden)]
 pub enum PlantedBug {
     /// The next leader does not take the locks of transactions in doubt again.
     LocksNotRetaken,

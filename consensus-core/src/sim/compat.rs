@@ -12,18 +12,22 @@ use alloc::{boxed::Box, format, vec::Vec};
 use core::{fmt, ops::Range};
 
 /// The former name of [`WorldConfig`].
+#[doc(hidden)]
 #[deprecated(note = "it is called `WorldConfig`")]
 pub type Climate = WorldConfig;
 
 /// The former name of [`NetworkConfig`].
+#[doc(hidden)]
 #[deprecated(note = "it is called `NetworkConfig`")]
 pub type Weather = NetworkConfig;
 
 /// The former name of [`TraceEvent`].
+#[doc(hidden)]
 #[deprecated(note = "it is called `TraceEvent`")]
 pub type Happening = TraceEvent;
 
 /// The former name of [`manual_cluster`].
+#[doc(hidden)]
 #[deprecated(note = "it is called `manual_cluster`")]
 pub mod by_hand {
     pub use crate::sim::manual_cluster::*;
@@ -31,6 +35,7 @@ pub mod by_hand {
 
 impl<A: Algorithm> manual_cluster::Cluster<A> {
     /// The former name of [`expire`](Self::expire).
+    #[doc(hidden)]
     #[deprecated(note = "it is called `expire` now")]
     pub fn alarm(&mut self, node_id: u16, timer: A::Timer) {
         self.expire(node_id, timer);
@@ -54,6 +59,7 @@ type AdjustOptions<'a, O> = &'a dyn Fn(&mut O);
 
 /// A test's customizations of a run with an operator. The default changes nothing.
 #[non_exhaustive]
+#[doc(hidden)]
 #[deprecated(note = "use `RunOptions`")]
 pub struct OperatorRun<'a, A: Algorithm> {
     /// Changes the options that the seed has drawn, for the cluster and for each node.
@@ -115,6 +121,7 @@ fn split_report(report: RunReport) -> (Outcome, Operated) {
 
 /// [`simulate`] with [`RunOptions::with_watch`].
 #[must_use]
+#[doc(hidden)]
 #[deprecated(note = "use `simulate`")]
 pub fn run_watched<A: Algorithm>(
     seed: u64,
@@ -129,6 +136,7 @@ pub fn run_watched<A: Algorithm>(
 
 /// [`simulate`] with [`RunOptions::with_quiescence`].
 #[must_use]
+#[doc(hidden)]
 #[deprecated(note = "use `simulate`")]
 pub fn run_hosted<A: Algorithm>(
     seed: u64,
@@ -144,6 +152,7 @@ pub fn run_hosted<A: Algorithm>(
 
 /// [`simulate`] with [`RunOptions::with_groups`].
 #[must_use]
+#[doc(hidden)]
 #[deprecated(note = "use `simulate`")]
 pub fn run_groups<A: Algorithm>(
     seed: u64,
@@ -161,6 +170,7 @@ pub fn run_groups<A: Algorithm>(
 
 /// [`simulate`] with [`OperatorTasks::All`].
 #[must_use]
+#[doc(hidden)]
 #[deprecated(note = "use `simulate`")]
 pub fn run_with_operator<A: Algorithm>(
     seed: u64,
@@ -172,6 +182,7 @@ pub fn run_with_operator<A: Algorithm>(
 
 /// [`simulate`] with [`OperatorTasks::All`] and [`RunOptions::with_groups`]. Ignores the workload.
 #[must_use]
+#[doc(hidden)]
 #[deprecated(note = "use `simulate`")]
 pub fn run_groups_with_operator<A: Algorithm>(
     seed: u64,
@@ -186,6 +197,7 @@ pub fn run_groups_with_operator<A: Algorithm>(
 
 /// [`simulate`] with [`OperatorTasks::ReplaceNodes`]. `prepare` enables quiescence.
 #[must_use]
+#[doc(hidden)]
 #[deprecated(note = "use `simulate`")]
 pub fn run_operated<A: Algorithm>(
     seed: u64,
@@ -199,6 +211,7 @@ pub fn run_operated<A: Algorithm>(
 
 /// [`simulate`] with [`OperatorTasks::ReplaceDisks`]. `prepare` enables quiescence.
 #[must_use]
+#[doc(hidden)]
 #[deprecated(note = "use `simulate`")]
 pub fn run_readmitted<A: Algorithm>(
     seed: u64,
@@ -216,6 +229,7 @@ pub fn run_readmitted<A: Algorithm>(
 ///
 /// # Panics
 /// As [`simulate_seeds`].
+#[doc(hidden)]
 #[deprecated(note = "use `simulate_seeds`")]
 pub fn hold_operated<A: Algorithm>(
     seeds: Range<u64>,
@@ -236,6 +250,7 @@ pub fn hold_operated<A: Algorithm>(
 ///
 /// # Panics
 /// As [`simulate_seeds`].
+#[doc(hidden)]
 #[deprecated(note = "use `simulate_seeds`")]
 pub fn hold_readmitted<A: Algorithm>(
     seeds: Range<u64>,
@@ -256,6 +271,7 @@ pub fn hold_readmitted<A: Algorithm>(
 ///
 /// # Panics
 /// As [`simulate_seeds`].
+#[doc(hidden)]
 #[deprecated(note = "use `simulate_seeds`")]
 pub fn hold_with_operator(
     seeds: impl IntoIterator<Item = u64>,

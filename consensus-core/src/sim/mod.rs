@@ -31,6 +31,7 @@
 //! | clock drift above 5 % | |
 //! | the passing of time for code that reads a real clock | |
 
+#[doc(hidden)]
 pub mod bare;
 mod chance;
 mod compat;
@@ -42,6 +43,7 @@ mod list_append;
 mod machine;
 pub mod manual_cluster;
 mod may_crash;
+#[doc(hidden)]
 pub mod measure;
 mod minimise;
 mod network;

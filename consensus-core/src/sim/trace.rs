@@ -133,6 +133,7 @@ impl fmt::Display for TraceEvent {
 /// A node's name in scenarios: `a` for node 1, and so on. Beyond `z`, the number itself.
 #[must_use]
 #[doc(alias = "node_name")]
+#[doc(hidden)]
 pub fn name(node: NodeId) -> String {
     match u8::try_from(node.0) {
         Ok(number @ 1..=26) => String::from(char::from(b'a' + number - 1)),
@@ -143,6 +144,7 @@ pub fn name(node: NodeId) -> String {
 /// The inverse of [`name`].
 #[must_use]
 #[doc(alias = "parse_node_name")]
+#[doc(hidden)]
 pub fn node(text: &str) -> Option<NodeId> {
     match text.as_bytes() {
         [letter @ b'a'..=b'z'] => Some(NodeId(u16::from(letter - b'a') + 1)),

@@ -9,6 +9,7 @@ mod direct;
 #[cfg(feature = "wal")]
 mod files;
 #[cfg(feature = "wal")]
+#[doc(hidden)]
 pub mod founding;
 mod memory;
 mod records;

@@ -9,6 +9,7 @@ use core::{
 /// that differ only in such values behave identically, so the model checker treats them as one
 /// state.
 #[derive(Clone, Copy, Debug, Default)]
+#[doc(hidden)]
 pub struct IgnoredInEq<T>(pub T);
 
 impl<T> PartialEq for IgnoredInEq<T> {

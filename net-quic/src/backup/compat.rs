@@ -9,6 +9,7 @@ impl Client {
     ///
     /// # Errors
     /// [`BackupError`]. An existing file is left in place.
+    #[doc(hidden)]
     #[deprecated(note = "use `backup` with `BackupOptions::with_progress`")]
     pub async fn backup_with_progress(
         &self,
@@ -23,6 +24,7 @@ impl Client {
     ///
     /// # Errors
     /// [`BackupError`]. An existing file is left in place.
+    #[doc(hidden)]
     #[deprecated(note = "use `backup_groups` with `BackupOptions::with_progress`")]
     pub async fn backup_groups_with_progress(
         &self,
@@ -37,6 +39,7 @@ impl Client {
     ///
     /// # Errors
     /// [`BackupError`]. An existing file is left in place.
+    #[doc(hidden)]
     #[deprecated(note = "use `backup_shards` with `BackupOptions::with_progress`")]
     pub async fn backup_shards_with_progress(
         &self,

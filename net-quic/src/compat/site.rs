@@ -4,6 +4,7 @@
 use crate::cluster_dir;
 
 /// The former name of [`ClusterDir`](cluster_dir::ClusterDir).
+#[doc(hidden)]
 #[deprecated(note = "renamed to ClusterDir")]
 pub type Site = cluster_dir::ClusterDir;
 

@@ -37,6 +37,7 @@ pub(super) fn name_from_settings(settings: &SettingValues) -> Option<String> {
 ///
 /// # Errors
 /// If the record is damaged or cannot be read.
+#[doc(hidden)]
 pub fn stored_application(data_dir: &Path, group: GroupId) -> Result<Option<String>, StartError> {
     let directory = DataDirectory::on_real_file_system(data_dir).group_directory(group);
     let stored_settings = permanent::read(&*directory.files, &directory.dir)?;

@@ -309,6 +309,7 @@ pub(super) fn determine_initial_members<A: Runnable>(
 ///
 /// # Errors
 /// The error that a start would return for the mismatch.
+#[doc(hidden)]
 pub fn check(dir: &Path, protocol: &str, initial_members: &Members) -> Result<(), StartError> {
     let bootstrap_record = Founding::read(&RealFileSystem, dir)?.unwrap_or_default();
     find_mismatch(dir, &bootstrap_record, protocol, initial_members).map_or(Ok(()), Err)

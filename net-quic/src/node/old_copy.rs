@@ -94,6 +94,7 @@ fn read_contacts(files: &dyn FileSystem, dir: &Path, boot: Boot) -> Contacts {
 ///
 /// # Errors
 /// The error that a start would return: [`DiskFailure::OldCopy`], or a file that cannot be read.
+#[doc(hidden)]
 pub fn check_not_old_copy(dir: &Path) -> Result<(), StartError> {
     check_marker(&RealFileSystem, dir)?;
     LINEAGE_FILE.read::<StoredRecord>(&RealFileSystem, dir).map(drop)

@@ -25,6 +25,7 @@ const BOOTSTRAP_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// algorithm and its [`cluster_settings`](Algorithm::cluster_settings). A node's status shows them
 /// as `settings`.
 #[must_use]
+#[doc(hidden)]
 pub fn cluster_settings<A: Algorithm>(options: &A::Options) -> BTreeMap<String, String> {
     let mut settings = A::cluster_settings(options);
     settings.push(("algorithm", A::NAME.to_owned()));

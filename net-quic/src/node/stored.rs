@@ -50,6 +50,7 @@ pub(crate) fn other_groups(log: &Inspection) -> Result<Vec<GroupId>, StartError>
 ///
 /// # Errors
 /// If the directory cannot be read.
+#[doc(hidden)]
 pub fn stored_groups(log: &Inspection) -> Result<Vec<GroupId>, StartError> {
     let bootstrap_record = Founding::read(&RealFileSystem, &log.dir)?;
     let was_started =
@@ -64,6 +65,7 @@ pub fn stored_groups(log: &Inspection) -> Result<Vec<GroupId>, StartError> {
 ///
 /// # Errors
 /// The error that a start would return.
+#[doc(hidden)]
 pub fn check_stored<A: Runnable>(
     log: &Inspection,
     groups: impl IntoIterator<Item = GroupId>,
@@ -114,6 +116,7 @@ pub fn check_application(log: &Inspection, name: &str) -> Result<(), StartError>
 /// `initial_members` if the log has none. `None` if the log cannot be read or `A` keeps no
 /// replicated log.
 #[must_use]
+#[doc(hidden)]
 pub fn stored_members<A: Runnable>(
     log: &Inspection,
     group: GroupId,

@@ -15,6 +15,7 @@ use std::{io, net::SocketAddr, path::Path, slice, sync::atomic::AtomicBool};
 ///
 /// # Errors
 /// [`RecoveryError`].
+#[doc(hidden)]
 #[deprecated(note = "renamed to `bootstrap_with`")]
 pub fn found_with<A: LogProtocol, S: StateMachine + 'static>(
     state: S,
@@ -28,6 +29,7 @@ pub fn found_with<A: LogProtocol, S: StateMachine + 'static>(
 ///
 /// # Errors
 /// [`RecoveryError`].
+#[doc(hidden)]
 #[deprecated(note = "use `create_cluster` with `Source::Backup`")]
 pub fn restore<A: Runnable>(
     backup: &Backup,
@@ -42,6 +44,7 @@ pub fn restore<A: Runnable>(
 ///
 /// # Errors
 /// [`RecoveryError`].
+#[doc(hidden)]
 #[deprecated(note = "use `create_cluster` with `Source::Backup`")]
 pub fn restore_unless<A: Runnable>(
     cancelled: &AtomicBool,
@@ -57,6 +60,7 @@ pub fn restore_unless<A: Runnable>(
 ///
 /// # Errors
 /// [`RecoveryError`].
+#[doc(hidden)]
 #[deprecated(note = "use `create_cluster` with `Source::GroupsBackup`")]
 pub fn restore_groups<A: Runnable>(
     backup: &GroupsBackup,
@@ -71,6 +75,7 @@ pub fn restore_groups<A: Runnable>(
 ///
 /// # Errors
 /// [`RecoveryError`].
+#[doc(hidden)]
 #[deprecated(note = "use `create_cluster` with `Source::GroupsBackup`")]
 pub fn restore_groups_unless<A: Runnable>(
     cancelled: &AtomicBool,
@@ -86,6 +91,7 @@ pub fn restore_groups_unless<A: Runnable>(
 ///
 /// # Errors
 /// [`RecoveryError`].
+#[doc(hidden)]
 #[deprecated(note = "use `create_cluster` with `Source::Survivors`")]
 pub fn recover<A: Runnable>(
     survivor: &Survivor,
@@ -100,6 +106,7 @@ pub fn recover<A: Runnable>(
 ///
 /// # Errors
 /// [`RecoveryError`].
+#[doc(hidden)]
 #[deprecated(note = "use `create_cluster` with `Source::Survivors`")]
 pub fn recover_unless<A: Runnable>(
     cancelled: &AtomicBool,
@@ -115,6 +122,7 @@ pub fn recover_unless<A: Runnable>(
 ///
 /// # Errors
 /// [`RecoveryError`].
+#[doc(hidden)]
 #[deprecated(note = "use `create_cluster` with `Source::Hosts`")]
 pub fn recover_groups<A: Runnable>(
     hosts: &[HostSurvivor],
@@ -129,6 +137,7 @@ pub fn recover_groups<A: Runnable>(
 ///
 /// # Errors
 /// [`RecoveryError`].
+#[doc(hidden)]
 #[deprecated(note = "use `create_cluster` with `Source::Hosts`")]
 pub fn recover_groups_unless<A: Runnable>(
     cancelled: &AtomicBool,
@@ -144,6 +153,7 @@ pub fn recover_groups_unless<A: Runnable>(
 ///
 /// # Errors
 /// [`RecoveryError`].
+#[doc(hidden)]
 #[deprecated(note = "use `create_cluster` with `Source::Survivors`")]
 pub fn recover_with_state<A: LogProtocol, S: StateMachine + 'static>(
     survivor: &Survivor,
@@ -162,6 +172,7 @@ pub fn recover_with_state<A: LogProtocol, S: StateMachine + 'static>(
 ///
 /// # Errors
 /// [`RecoveryError`].
+#[doc(hidden)]
 #[deprecated(note = "use `create_cluster` with `Source::Hosts`")]
 pub fn recover_groups_with_state<A: LogProtocol, S: StateMachine + 'static>(
     hosts: &[HostSurvivor],

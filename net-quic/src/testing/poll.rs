@@ -17,6 +17,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// # Panics
 /// After a minute, with the description `condition`.
+#[doc(hidden)]
 pub async fn until(condition: &str, mut holds: impl FnMut() -> bool) {
     let polling = async {
         while !holds() {
@@ -29,6 +30,7 @@ pub async fn until(condition: &str, mut holds: impl FnMut() -> bool) {
 
 /// Like [`until`], but blocks the thread.
 #[track_caller]
+#[doc(hidden)]
 pub fn block_until(condition: &str, mut holds: impl FnMut() -> bool) {
     let started_at = Instant::now();
     while !holds() {
@@ -41,6 +43,7 @@ pub fn block_until(condition: &str, mut holds: impl FnMut() -> bool) {
 ///
 /// # Panics
 /// After `timeout`, with the last error.
+#[doc(hidden)]
 pub async fn retry<T, E: Debug>(
     timeout: Duration,
     mut attempt: impl AsyncFnMut() -> Result<T, E>,
@@ -60,6 +63,7 @@ pub async fn retry<T, E: Debug>(
 
 /// Like [`retry`], but blocks the thread.
 #[track_caller]
+#[doc(hidden)]
 pub fn block_retrying<T, E: Debug>(
     timeout: Duration,
     mut attempt: impl FnMut() -> Result<T, E>,
@@ -79,6 +83,7 @@ pub fn block_retrying<T, E: Debug>(
 ///
 /// # Panics
 /// After a minute.
+#[doc(hidden)]
 pub async fn until_quiet(messages_max: u64, sent_count: impl Fn() -> u64) {
     let attempt = async || {
         let count_before = sent_count();

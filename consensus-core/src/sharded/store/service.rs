@@ -117,6 +117,7 @@ impl StoreService {
     /// Injects a planted bug.
     #[cfg(feature = "faults")]
     #[must_use]
+    #[doc(hidden)]
     pub fn with_fault(mut self, fault: Option<crate::sharded::PlantedBug>) -> Self {
         self.fault = fault;
         self.gateway.reads_once = fault == Some(crate::sharded::PlantedBug::ReadOnce);

@@ -118,6 +118,7 @@ pub fn play_with<A: Algorithm, W: Words<A>>(
 /// The steps of a scenario file, without any byte order mark, the `----` line and the expected
 /// transcript.
 #[must_use]
+#[doc(hidden)]
 pub fn script(text: &str) -> &str {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut script_len = 0;
@@ -136,6 +137,7 @@ pub fn script(text: &str) -> &str {
 /// kinds or nodes. Nothing is run, so a scenario without such lines may still fail.
 #[must_use]
 #[doc(alias = "syntax_errors")]
+#[doc(hidden)]
 pub fn unreadable<A: Algorithm, W: Words<A>>(
     text: &str,
     configure: &Configure<'_, A::Options>,

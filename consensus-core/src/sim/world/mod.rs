@@ -375,7 +375,7 @@ impl<A: Algorithm> World<A> {
     }
 
     /// Events since the last call. Only after [`observe`](Self::observe), as in a
-    /// [`Laboratory`](super::measure::Laboratory).
+    /// `measure::Laboratory`.
     #[doc(alias = "take_events")]
     pub fn take_told(&mut self) -> Vec<(NodeId, A::Event)> {
         self.recorded_events.as_mut().map(core::mem::take).unwrap_or_default()

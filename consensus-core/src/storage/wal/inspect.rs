@@ -114,6 +114,7 @@ pub fn whose(dir: &Path) -> Result<(Identity, DiskId), OpenError> {
 ///
 /// # Errors
 /// If the log could not be opened.
+#[doc(hidden)]
 pub fn last_lsns(dir: &Path) -> Result<BTreeMap<GroupId, Lsn>, OpenError> {
     let files = Files(&RealFileSystem);
     let file_names = list_files(files, dir)?;

@@ -34,6 +34,7 @@ use std::{
 };
 
 /// The directory in which `fsck` puts recovered files. Every new ext4 file system has it.
+#[doc(hidden)]
 pub const LOST_AND_FOUND: &str = "lost+found";
 
 /// An open log and its recovered contents.

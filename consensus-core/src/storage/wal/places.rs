@@ -15,6 +15,7 @@ use std::{
 /// The location of one record on disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[doc(alias = "RecordLocation")]
+#[doc(hidden)]
 pub struct RecordPlace {
     /// The protocol group that the record belongs to.
     pub group: GroupId,
@@ -37,6 +38,7 @@ pub struct RecordPlace {
 /// # Errors
 /// The [`OpenError`] with which opening the log would fail.
 #[doc(alias = "record_locations")]
+#[doc(hidden)]
 pub fn places(dir: &Path) -> Result<Vec<RecordPlace>, OpenError> {
     places_on(&RealFileSystem, dir)
 }
@@ -46,6 +48,7 @@ pub fn places(dir: &Path) -> Result<Vec<RecordPlace>, OpenError> {
 /// # Errors
 /// The same as [`places`].
 #[doc(alias = "record_locations_on")]
+#[doc(hidden)]
 pub fn places_on(files: &dyn FileSystem, dir: &Path) -> Result<Vec<RecordPlace>, OpenError> {
     let files = Files(files);
     let file_names = list_files(files, dir)?;

@@ -37,6 +37,7 @@ type ReadResult = Result<BTreeMap<GroupId, GroupRead>, (GroupId, Lsn)>;
 ///
 /// # Errors
 /// [`OpenError`] if the log still cannot be read after several attempts.
+#[doc(hidden)]
 pub fn read_group(
     files: &dyn FileSystem,
     dir: &Path,
@@ -54,6 +55,7 @@ pub fn read_group(
 /// # Errors
 /// The same as [`read_group`].
 #[doc(alias = "read_groups_up_to_size")]
+#[doc(hidden)]
 pub fn read_short_groups(
     files: &dyn FileSystem,
     dir: &Path,
@@ -73,6 +75,7 @@ pub fn read_short_groups(
 ///
 /// # Errors
 /// [`OpenError::Full`] while they are. Otherwise the same as [`read_group`].
+#[doc(hidden)]
 pub fn read_unwritten_group(
     files: &dyn FileSystem,
     dir: &Path,
@@ -92,6 +95,7 @@ pub fn read_unwritten_group(
 ///
 /// # Errors
 /// [`OpenError`] if the log does not contain all of that state either.
+#[doc(hidden)]
 pub fn read_damaged_group(
     files: &dyn FileSystem,
     dir: &Path,
@@ -105,6 +109,7 @@ pub fn read_damaged_group(
 ///
 /// # Errors
 /// The same as [`read_damaged_group`].
+#[doc(hidden)]
 pub fn read_damaged_groups(
     files: &dyn FileSystem,
     dir: &Path,
