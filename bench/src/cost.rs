@@ -13,7 +13,6 @@ use std::{fmt::Write as _, time::Duration};
 use twophase::TwoPhase;
 
 /// The cluster sizes in the cost sheet.
-#[doc(alias = "NODE_COUNTS")]
 pub const NODES: [u16; 3] = [3, 5, 7];
 /// A sync time too short to reorder any events. Its contribution to the latency reveals the number
 /// of sequential writes.
@@ -98,7 +97,6 @@ pub struct Row {
     /// The cost of one commit.
     pub cost: Cost,
     /// How many nodes may fail permanently while commits continue: [`crashes::survived`].
-    #[doc(alias = "tolerated_failures")]
     pub survived: u16,
 }
 

@@ -124,7 +124,6 @@ pub struct Counts {
     /// Operations started in the whole run.
     pub issued: u64,
     /// Operations that ended with any outcome, in the whole run.
-    #[doc(alias = "ended")]
     pub answered: u64,
     /// Executed.
     pub done: u64,
@@ -162,7 +161,6 @@ impl Counts {
 
 /// The figures of a run.
 #[derive(Clone, PartialEq, Debug)]
-#[doc(alias = "Measurements")]
 pub struct Measured {
     /// Counts of the operations whose intended start is within the measurement window, or that span it.
     pub counts: Counts,
@@ -186,7 +184,6 @@ pub struct Measured {
     pub histogram: String,
     /// The delay between the intended start and sending, while the client was idle. Only the
     /// clients cause this delay. `None` in a closed loop.
-    #[doc(alias = "lateness")]
     pub late: Option<Latency>,
     /// One point per measured second, by the second in which operations ended.
     pub timeline: Vec<TimelinePoint>,
@@ -236,7 +233,6 @@ impl Recorder {
     }
 
     /// Records that a client was idle at `intended`, but sent its operation late by `lateness`.
-    #[doc(alias = "record_lateness")]
     pub fn late(&mut self, intended: Duration, lateness: Duration) {
         if self.window.contains(intended) {
             self.lateness.record(lateness);

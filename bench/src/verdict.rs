@@ -95,7 +95,6 @@ impl Run {
 
 /// Reports a run in which no operation completed.
 #[must_use]
-#[doc(alias = "check_progress")]
 pub fn nothing_done(counts: &Counts) -> Option<String> {
     let Counts { done, failed, aborted, timeouts, .. } = *counts;
     (done == 0).then(|| match failed + aborted + timeouts {
@@ -109,7 +108,6 @@ pub fn nothing_done(counts: &Counts) -> Option<String> {
 /// Reports an overloaded open loop without faults. Operations that time out finish at the rate at
 /// which they are issued, so the rate alone does not reveal this.
 #[must_use]
-#[doc(alias = "check_overload")]
 pub fn overloaded(counts: &Counts) -> Option<String> {
     let (abandoned, total) = (counts.failed + counts.timeouts, counts.completed());
     (abandoned as f64 > MAX_ABANDONED_SHARE * total as f64)
@@ -134,7 +132,6 @@ pub fn missed_rate(measured: &Measured, seconds: f64) -> Option<(f64, f64)> {
 
 impl Verdict {
     /// Marks the run invalid, and puts this reason first.
-    #[doc(alias = "invalidate")]
     pub fn refuse(&mut self, reason: String) {
         self.valid = false;
         self.reasons.insert(0, reason);

@@ -25,7 +25,6 @@ pub struct Workload {
     pub read_ratio: f64,
     /// Bytes per value, at least 16. Every value is written only once, which makes the linearizability check
     /// exact and cheap. Default 256.
-    #[doc(alias = "payload_bytes")]
     pub payload: usize,
     /// Seed of all random choices.
     pub seed: u64,
@@ -85,7 +84,6 @@ impl Workload {
     ///
     /// # Errors
     /// As [`validate`](Self::validate).
-    #[doc(alias = "client_operations")]
     pub fn client(&self, client: u32) -> Result<Operations, WorkloadError> {
         self.validate()?;
         let mut rng = seeded_rng(self.seed, RngStream::Operations, client);

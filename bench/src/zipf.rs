@@ -6,7 +6,6 @@ use rand_distr::{Distribution, Zipf};
 
 /// Draws keys 0 to n−1: the key of rank k, from 1, with a probability proportional to k^−θ.
 #[derive(Clone, Copy, Debug)]
-#[doc(alias = "KeyDistribution")]
 pub struct Keys {
     count: u64,
     distribution: Option<Zipf<f64>>,

@@ -21,12 +21,10 @@ pub struct Options {
     ///
     /// A leader steps down when it reaches fewer voters than the larger of the two sizes. A small
     /// quorum therefore needs fewer responses, but tolerates no more failures than majorities do.
-    #[doc(alias = "phase1_quorum_size")]
     pub phase1: Option<usize>,
     /// Number of members that must accept before a slot is chosen, and that must confirm a read.
     /// Default: `None`, a majority. **Must be the same on every node, and must never change**: see
     /// [`phase1`](Self::phase1), also for the limits of small quorums.
-    #[doc(alias = "phase2_quorum_size")]
     pub phase2: Option<usize>,
     /// Whether nodes elect a leader automatically. Default on. If off, a node campaigns only when
     /// its application requests a leadership transfer to that node, so that an external system
@@ -39,7 +37,6 @@ pub struct Options {
     pub heartbeat: Duration,
     /// Range of the random delay between losing the leader and campaigning. Default 20–150 ms, wide
     /// enough that two nodes rarely campaign together.
-    #[doc(alias = "campaign_delay")]
     pub campaign: RangeInclusive<Duration>,
     /// Lease duration. After confirming its leader, an acceptor promises no other node's ballot for
     /// this long, so the leader can serve reads without contacting a quorum. Off (`None`) by
@@ -55,7 +52,6 @@ pub struct Options {
     /// A node with a lease of zero grants none and uses none, and works with nodes that have any
     /// lease. To change the lease in a running cluster, first restart every node with zero, then
     /// with the new value.
-    #[doc(alias = "lease_duration")]
     pub lease: Option<Duration>,
     /// Maximum drift of any node's clock during a lease, in percent. With more drift, lease reads
     /// may be stale. Default 5, far above the drift of real clocks; at most 49.
@@ -82,18 +78,15 @@ pub struct Options {
     pub unchosen_bytes_max: usize,
     /// For test harnesses: the number of nodes, counted from the last, that start as learners.
     /// Default 0.
-    #[doc(alias = "learner_count")]
     pub learners: usize,
     /// The service takes a snapshot after it has applied this many bytes of commands. Default 0,
     /// which leaves the interval to the node's own settings.
     pub snapshot_bytes: usize,
     /// For simulations: leadership transfers and membership changes that the service requests on
     /// its own. Default: none.
-    #[doc(alias = "churn")]
     pub unrest: Churn,
     /// A planted bug, for the tests that must find it. Feature `faults`. Default: `None`.
     #[cfg(feature = "faults")]
-    #[doc(alias = "planted_bug")]
     pub fault: Option<PlantedBug>,
 }
 
@@ -216,7 +209,6 @@ impl Config {
 #[non_exhaustive]
 pub enum ConfigError {
     /// The node is not a member, so no other node would contact it.
-    #[doc(alias = "NotAMember")]
     #[error("node {0} is not a member: add node {0} to the members")]
     Stranger(NodeId),
     /// The quorum sizes are unreachable, or the quorums need not intersect.

@@ -19,7 +19,6 @@ pub enum Message {
         after: Index,
         /// In a leadership transfer, the ballot of the old leader, which has given up its lease.
         /// Otherwise zero.
-        #[doc(alias = "released_ballot")]
         released: Ballot,
     },
     /// Phase 1b: the sender will accept nothing below `ballot`, and reports the values that it has
@@ -81,7 +80,6 @@ pub enum Message {
         /// The round number.
         round: u64,
         /// The requested lease duration in nanoseconds, or zero for none.
-        #[doc(alias = "lease_nanos")]
         lease: u64,
     },
     /// The response to `Confirm`: the sender has promised no higher ballot.
@@ -92,11 +90,9 @@ pub enum Message {
         round: u64,
         /// Whether the sender granted the lease, and so will promise no other node's ballot until
         /// it expires.
-        #[doc(alias = "is_lease_granted")]
         granted: bool,
     },
     /// Transfers leadership to the receiver, which campaigns immediately.
-    #[doc(alias = "TransferLeadership")]
     Succeed {
         /// The leader's ballot.
         ballot: Ballot,
@@ -235,14 +231,11 @@ pub struct Page {
     /// The last slot of the range.
     pub through: Index,
     /// Whether this is the last page: nothing was accepted after the range.
-    #[doc(alias = "is_last_page")]
     pub last: bool,
     /// The acceptor knows all slots up to this one to be chosen, and reports the chosen values for
     /// them.
-    #[doc(alias = "chosen_index")]
     pub chosen: Index,
     /// The entries in slot order, each run with the ballot under which it was last accepted.
-    #[doc(alias = "accepted_runs")]
     pub accepted: Vec<(Ballot, Run)>,
 }
 

@@ -35,7 +35,6 @@ pub enum Record {
     },
     /// Lazy. A rewritten copy of an earlier [`Accepted`](Self::Accepted), whose ballot may be lower
     /// than the promise at that point in the WAL. Still read, but no longer written.
-    #[doc(alias = "RewrittenAccepted")]
     Kept {
         /// The ballot under which the entries were accepted.
         ballot: Ballot,

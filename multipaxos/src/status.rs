@@ -32,19 +32,14 @@ pub struct Status {
     /// The known leader, which may be this node.
     pub leader: Option<NodeId>,
     /// Whether the node recently had two-way contact with a quorum.
-    #[doc(alias = "is_quorum_connected")]
     pub connected: bool,
     /// The last occupied slot.
-    #[doc(alias = "last_index")]
     pub last: Index,
     /// All slots up to this one are known to be chosen.
-    #[doc(alias = "chosen_index")]
     pub chosen: Index,
     /// The last slot delivered to the application.
-    #[doc(alias = "delivered_index")]
     pub told: Index,
     /// The last slot that was compacted into the node's snapshot.
-    #[doc(alias = "compacted_index")]
     pub base: Index,
     /// Payload bytes held in memory.
     pub log_bytes: usize,
@@ -58,7 +53,6 @@ pub struct Peer {
     /// The acceptor's ID.
     pub node: NodeId,
     /// Every slot up to this one is accepted by the acceptor or chosen.
-    #[doc(alias = "accepted_through")]
     pub through: Index,
     /// The next slot to send.
     #[doc(alias = "next_index")]

@@ -116,7 +116,6 @@ pub enum BackupError {
         "this node keeps no state that could be backed up: only raft, multipaxos and shards do, \
          and only with a data directory"
     )]
-    #[doc(alias = "NoPersistentState")]
     NothingKept,
     /// Most nodes run groups, but not the default group 0.
     #[error(
@@ -131,7 +130,6 @@ pub enum BackupError {
     NoShards,
     /// Not all shards respond.
     #[error("not every shard responds: each needs a majority of its replicas")]
-    #[doc(alias = "ShardsUnavailable")]
     ShardsUnled,
     /// Every attempt at a consistent cut was rejected or interrupted by an election.
     #[error(
@@ -150,7 +148,6 @@ pub enum BackupError {
     Empty,
     /// The node could not write its state to its own disk first.
     #[error("the node could not write a snapshot: {0}; free space in its data directory")]
-    #[doc(alias = "SnapshotWriteFailed")]
     NotKept(String),
     /// There is no leader, so the set of acknowledged writes is unknown.
     #[error(
@@ -181,7 +178,6 @@ pub enum BackupError {
     },
     /// A node sent an invalid response.
     #[error("node {0} sent an invalid response to a backup request")]
-    #[doc(alias = "InvalidResponse")]
     Nonsense(NodeId),
     /// The source node lacks acknowledged writes and is not receiving them.
     #[error("node {0} is not catching up with the leader: check its connections and its disk")]
@@ -191,7 +187,6 @@ pub enum BackupError {
         "node {node} did not list its groups ({reason}), so a group could be missing from the \
          backup: start the node, or allow for nodes that are down"
     )]
-    #[doc(alias = "GroupListingFailed")]
     Unlisted {
         /// One of those nodes.
         node: NodeId,

@@ -243,7 +243,6 @@ impl ClusterDir {
     ///
     /// # Errors
     /// If no socket can be opened, or the certificate cannot be read.
-    #[doc(alias = "operator_client")]
     pub fn operator(&self) -> Result<Client, NetError> {
         self.client_as(Role::Operator)
     }

@@ -88,7 +88,6 @@ pub enum NetError {
         trust.display(),
         file.display()
     )]
-    #[doc(alias = "UntrustedIssuer")]
     Unsigned {
         /// The certificate's file.
         file: PathBuf,
@@ -126,7 +125,6 @@ pub enum NetError {
         key.display(),
         file.display()
     )]
-    #[doc(alias = "KeyMismatch")]
     OtherKey {
         /// The certificate's file.
         file: PathBuf,
@@ -148,7 +146,6 @@ pub enum NetError {
     },
     /// The certificate has no valid `consensus://` name.
     #[error("the certificate names no cluster identity: {0}")]
-    #[doc(alias = "NoClusterIdentity")]
     NotOurs(#[from] NameError),
     /// The certificate names another identity.
     #[error("the certificate names {found}, but {expected} was configured")]
@@ -175,7 +172,6 @@ pub enum NameError {
     Unparsable,
     /// The certificate does not have exactly one `consensus://` subject alternative name.
     #[error("it carries {0} names of the form consensus://cluster/role, and must carry one")]
-    #[doc(alias = "WrongNameCount")]
     NotOneName(usize),
     /// The certificate in this file names no identity, so a foreign CA has issued it.
     #[error("{}: {source}: issue it with this cluster's authority", file.display())]
@@ -252,7 +248,6 @@ impl CallError {
     /// Whether the request may have been executed, or may still be. If false, it was not, and a
     /// retry is safe.
     #[must_use]
-    #[doc(alias = "may_have_executed")]
     pub const fn is_unknown(&self) -> bool {
         matches!(
             self,
@@ -281,7 +276,6 @@ pub struct LinkError {
 /// assert_eq!(net_quic::explain(&error), "invalid digit found in string");
 /// ```
 #[must_use]
-#[doc(alias = "format_error_chain")]
 pub fn explain(error: &(dyn std::error::Error + 'static)) -> String {
     let mut text = error.to_string();
     let causes = std::iter::successors(error.source(), |cause| cause.source());

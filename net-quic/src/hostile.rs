@@ -43,7 +43,6 @@ impl From<io::Error> for HostileError {
 }
 
 /// A connection on which anything can be sent.
-#[doc(alias = "RawConnection")]
 pub struct Raw {
     /// Kept alive for the connection.
     pub endpoint: Endpoint,
@@ -187,7 +186,6 @@ impl Raw {
     ///
     /// # Errors
     /// If the connection is closed.
-    #[doc(alias = "open_hello_stream")]
     pub async fn begin(
         &self,
         first_bytes: &[u8],
@@ -201,7 +199,6 @@ impl Raw {
     ///
     /// # Errors
     /// If no hello arrives.
-    #[doc(alias = "exchange_hello")]
     pub async fn settle(&self, hello: &Hello) -> Result<(SendStream, RecvStream), HostileError> {
         let (send, mut recv) = self.begin(&hello.frame()).await?;
         let mut reply = vec![0; hello.frame().len()];
@@ -216,7 +213,6 @@ impl Raw {
     ///
     /// # Errors
     /// If the connection is closed.
-    #[doc(alias = "open_control_stream")]
     pub async fn control(&self, bytes: &[u8]) -> Result<SendStream, HostileError> {
         let mut stream = self.connection.open_uni().await?;
         stream.write_all(&[1]).await?;

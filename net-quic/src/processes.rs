@@ -262,7 +262,6 @@ impl Processes {
     ///
     /// # Panics
     /// If the process status cannot be read.
-    #[doc(alias = "has_exited")]
     pub fn has_ended(&self, node: NodeId) -> bool {
         let mut running_nodes = self.running();
         let child = running_nodes.get_mut(&node);
@@ -283,7 +282,6 @@ impl Processes {
     ///
     /// # Panics
     /// If it cannot be started, or its output is not UTF-8.
-    #[doc(alias = "run_client")]
     pub fn ask(&self, args: &[&str]) -> Result<String, String> {
         let output = self.command(args).output().expect("it runs");
         let to_text = |bytes| String::from_utf8(bytes).expect("clients print text");
@@ -299,7 +297,6 @@ impl Processes {
     /// # Panics
     /// If it cannot be started.
     #[must_use]
-    #[doc(alias = "spawn_client")]
     pub fn listen(&self, args: &[&str]) -> Listening {
         let mut command = self.command(args);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -322,7 +319,6 @@ impl Drop for Processes {
 
 /// A long-running client process, which is killed on drop.
 #[derive(Debug)]
-#[doc(alias = "ClientProcess")]
 pub struct Listening {
     child: Option<Process>,
     input: Option<ChildStdin>,
@@ -350,7 +346,6 @@ impl Listening {
     /// # Panics
     /// If the client was [killed](Self::kill).
     #[must_use]
-    #[doc(alias = "pid")]
     pub fn process(&self) -> u32 {
         self.child.as_ref().expect("it runs").id()
     }

@@ -179,7 +179,6 @@ impl<A: LogProtocol<Options: Send>, S: StateMachine + Send + 'static> TestCluste
     ///
     /// # Panics
     /// If the node was not started.
-    #[doc(alias = "wait_for_exit")]
     pub async fn ended(&mut self, node: NodeId) -> Result<(), NodeError> {
         let replica = self.nodes.get_mut(&node);
         let replica = replica.unwrap_or_else(|| panic!("node {node} does not run"));

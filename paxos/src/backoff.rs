@@ -106,7 +106,6 @@ impl Backoff {
     /// assert_eq!(policy.wait(60), Duration::ZERO..=Duration::from_millis(64));
     /// ```
     #[must_use]
-    #[doc(alias = "delay_range")]
     pub fn wait(&self, preemption_count: u32) -> RangeInclusive<Duration> {
         match *self {
             Self::None => Duration::ZERO..=Duration::ZERO,

@@ -13,13 +13,11 @@ pub struct Options {
     ///
     /// **Must be the same on every node and must never change.** With
     /// different sizes, a proposer may miss a chosen value and acknowledged writes may be lost.
-    #[doc(alias = "phase1_quorum_size")]
     pub phase1: Option<usize>,
     /// Phase 2 quorum size: the number of acceptances needed to choose a value. Default: `None`, a
     /// majority.
     ///
     /// **Must be the same on every node and must never change**, for the same reason as `phase1`.
-    #[doc(alias = "phase2_quorum_size")]
     pub phase2: Option<usize>,
     /// Send requests only to as many members as a quorum needs, and to the others when a response
     /// is late or a peer is unreachable. This saves messages in normal operation but adds a delay
@@ -28,43 +26,34 @@ pub struct Options {
     /// How proposers share a key. Default: [`Backoff::TURNS`].
     pub backoff: Backoff,
     /// How the next ballot is picked. Default: [`Ballots::Outrank`].
-    #[doc(alias = "ballot_policy")]
     pub ballots: Ballots,
     /// When a proposer abandons its ballot. Default: [`GiveUp::QuorumLost`].
-    #[doc(alias = "give_up_policy")]
     pub give_up: GiveUp,
     /// Number of attempts (new rounds and timeouts) after which a request ends as
     /// `Undecided`. At least 1. Default: `None`, retry until the request is cancelled or, after ten
     /// attempts, the peers reported as unreachable leave it no quorum.
-    #[doc(alias = "attempts_max")]
     pub attempts: Option<u32>,
     /// Retransmission timeout, randomized between one and two times this value. Must not be zero.
     /// Default: 100 ms, well above a round trip with two disk writes. The timer sends a small probe,
     /// and a request is resent only if that probe is answered first.
-    #[doc(alias = "resend_timeout")]
     pub resend: Duration,
     /// How long a read that found an accepted but possibly unchosen value waits for the proposer
     /// before it completes the proposal itself. Randomized between one and two times this value.
     /// Default: 10 ms. A shorter wait preempts live proposers; a longer one delays reads after a
     /// proposer has crashed.
-    #[doc(alias = "repair_delay")]
     pub repair: Duration,
     /// Maximum number of proposals and reads in flight on this node. Further requests are rejected
     /// as busy. Must not be zero. Default: 65,536.
-    #[doc(alias = "in_flight_max")]
     pub running_max: usize,
     /// Number of keys that one step of log compaction (`Reclaim`) rewrites, or more if needed to
     /// keep up with log growth. At least 1. Default: 256.
-    #[doc(alias = "reclaim_keys_per_step")]
     pub reclaim_step: usize,
     /// Limits of the register service that serves the clients of real nodes. A
     /// [`Node`](crate::Node) has no service. Default: the defaults of each limit, such as 65,536
     /// pending calls.
-    #[doc(alias = "service_limits")]
     pub service: consensus_core::service::register::Limits,
     /// A planted bug, for the tests that must find it. Feature `faults`. Default: `None`.
     #[cfg(feature = "faults")]
-    #[doc(alias = "planted_bug")]
     pub fault: Option<PlantedBug>,
 }
 
@@ -106,7 +95,6 @@ impl Default for Options {
 
 /// How a proposer picks its next ballot after it is preempted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[doc(alias = "BallotPolicy")]
 pub enum Ballots {
     /// Pick a ballot above the highest one seen, so that one retry catches up with any competitor.
     Outrank,
@@ -117,7 +105,6 @@ pub enum Ballots {
 
 /// When a proposer abandons its ballot.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[doc(alias = "GiveUpPolicy")]
 pub enum GiveUp {
     /// At the first rejection.
     FirstReject,
@@ -210,7 +197,6 @@ pub enum PlantedBug {
     AcceptedBeforeDisk,
     /// Misuse of `Early`: the proposer counts its own promise and acceptance before they are
     /// durable, and announces a value as chosen that is not durable on a quorum.
-    #[doc(alias = "LocalResponseCountedBeforeDisk")]
     WrongEarly,
     /// Ballots omit the boot number. A restarted proposer that lost its own promise reuses a ballot
     /// with a different value.

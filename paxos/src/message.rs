@@ -118,7 +118,6 @@ pub enum Message {
         /// The instance of the request.
         instance: Instance,
         /// The newest version in which the sender participates.
-        #[doc(alias = "newer_version")]
         by: Version,
     },
     /// From a reader: requests the acceptor's newest acceptance for `key`.
@@ -140,7 +139,6 @@ pub enum Message {
         /// The sender's acceptance of its newest accepted version.
         accepted: Option<(Version, Acceptance)>,
         /// Whether the sender knows that the value in `accepted` is chosen.
-        #[doc(alias = "is_chosen")]
         chosen: bool,
     },
 }

@@ -72,7 +72,6 @@ pub enum Timer {
     /// A proposal's backoff has elapsed.
     Retry(u64),
     /// The responses to a read are overdue, or the value that it found is still undecided.
-    #[doc(alias = "ReadTimeout")]
     Ask(u64),
 }
 

@@ -12,10 +12,8 @@ pub struct Status {
     /// The node's incarnation.
     pub boot: Boot,
     /// Number of keys for which the acceptor holds a promise or an acceptance.
-    #[doc(alias = "key_count")]
     pub keys: usize,
     /// Number of keys for which the learner knows a chosen version.
-    #[doc(alias = "learned_key_count")]
     pub learned: usize,
     /// Number of proposals in flight.
     pub proposals: usize,
@@ -24,31 +22,24 @@ pub struct Status {
     /// The highest ballot among the proposals in flight.
     pub ballot: Option<Ballot>,
     /// Number of ballots started.
-    #[doc(alias = "rounds_started")]
     pub rounds: u64,
     /// Number of ballots preempted by a higher one.
-    #[doc(alias = "preemption_count")]
     pub preempted: u64,
     /// Counts of invalid messages.
-    #[doc(alias = "invalid_message_counts")]
     pub refused: Refused,
 }
 
 /// Counts of messages that no correct peer sends. A nonzero count indicates a faulty or hostile
 /// peer, or a misconfiguration.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-#[doc(alias = "InvalidMessageCounts")]
 pub struct Refused {
     /// Ballots used by a node that does not own them.
     pub foreign_ballots: u64,
     /// Rounds or versions that are zero or large enough to risk overflow.
-    #[doc(alias = "out_of_range_numbers")]
     pub unsound_numbers: u64,
     /// A second value for one ballot.
-    #[doc(alias = "conflicting_values")]
     pub second_values: u64,
     /// Messages from nodes that are not members.
-    #[doc(alias = "non_member_messages")]
     pub strangers: u64,
 }
 

@@ -51,7 +51,6 @@ pub struct Options {
     pub inflight_appends_max: usize,
     /// Payload bytes of entries that stay in the log although a snapshot covers them, so that a
     /// slightly lagging follower needs no snapshot. Default: 64 MiB.
-    #[doc(alias = "retained_log_bytes")]
     pub keep_bytes: usize,
     /// Whether followers serve linearizable reads, after asking the leader for its commit index.
     /// Default: off, which redirects clients to the leader.
@@ -61,7 +60,6 @@ pub struct Options {
     pub snapshot_bytes: usize,
     /// For simulations: leadership transfers and membership changes that the service requests on
     /// its own. Default: none.
-    #[doc(alias = "churn")]
     pub unrest: Churn,
     /// A planted bug, for the tests that must find it. Feature `faults`. Default: `None`.
     #[cfg(feature = "faults")]

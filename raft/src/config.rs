@@ -49,7 +49,6 @@ pub struct Config {
     pub inflight_appends_max: usize,
     /// Payload bytes of entries that a node retains although its newest snapshot covers them, so
     /// that a slightly lagging follower needs no snapshot. Default 64 MiB.
-    #[doc(alias = "retained_log_bytes")]
     pub keep_bytes: usize,
     /// Maximum payload bytes of uncommitted commands at a leader. Further commands are rejected as
     /// busy. Default 64 MiB.

@@ -23,7 +23,6 @@ pub enum Message {
         /// The term of that entry.
         last_term: u64,
         /// Whether this is a pre-vote, which changes no node's term or vote [Ongaro14 §9.6].
-        #[doc(alias = "is_pre_vote")]
         pre: bool,
         /// Set for a leadership transfer, so that nodes that still hear from the leader do not
         /// ignore the candidate [Ongaro14 §4.2.3].
@@ -38,7 +37,6 @@ pub enum Message {
         /// Whether the vote is granted.
         granted: bool,
         /// Whether this responds to a pre-vote.
-        #[doc(alias = "is_pre_vote")]
         pre: bool,
     },
     /// The leader replicates entries. If the entry before `run` matches, the receiver's whole log
@@ -47,7 +45,6 @@ pub enum Message {
         /// The leader's term.
         term: u64,
         /// The entries, with the index and term of the preceding entry.
-        #[doc(alias = "entries")]
         run: Run,
         /// The leader's commit index.
         commit: Index,
@@ -65,7 +62,6 @@ pub enum Message {
         /// The follower's term.
         term: u64,
         /// The index of that preceding entry.
-        #[doc(alias = "rejected_index")]
         asked: Index,
         /// The highest index at which the logs may match.
         hint: Index,
@@ -130,7 +126,6 @@ pub enum Message {
     /// The response to `ReadIndex`. A quorum or the lease confirmed the sender's leadership after
     /// the request arrived, so `index` covers everything committed before the request. Also answers
     /// that incarnation's earlier requests.
-    #[doc(alias = "ReadIndexResponse")]
     ReadIndexed {
         /// The leader's term.
         term: u64,

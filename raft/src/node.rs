@@ -23,7 +23,6 @@ use consensus_core::{
 pub enum Timer {
     /// The minimum election timeout has passed without a message from the leader, so the node stops
     /// ignoring candidates. Arms [`Timer::Election`].
-    #[doc(alias = "MinElectionTimeout")]
     Quiet,
     /// The randomized remainder of the election timeout has passed too.
     Election,

@@ -33,10 +33,8 @@ pub enum PlantedBug {
     CommitOvertakesSnapshot,
     /// A leader responds to a `ReadIndex` request without confirming its leadership with a quorum
     /// [Ongaro14 §6.4].
-    #[doc(alias = "ReadIndexWithoutQuorum")]
     AnswersUnconfirmed,
     /// A node accepts a `ReadIndexed` response that was meant for its previous incarnation.
-    #[doc(alias = "AcceptsReadIndexOfEarlierIncarnation")]
     AnswersAcrossRuns,
 }
 

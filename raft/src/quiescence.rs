@@ -32,7 +32,6 @@ impl Raft {
     /// message in response to a request, a message or
     /// [`Input::Unreachable`](consensus_core::Input::Unreachable).
     #[must_use]
-    #[doc(alias = "is_quiesced")]
     pub fn is_resting(&self) -> bool {
         match &self.role {
             Role::Leader(leader) => leader.quiescence.is_resting(),
@@ -43,7 +42,6 @@ impl Raft {
     /// Plants a bug: the leader quiesces as soon as the group is idle, without its followers'
     /// consent.
     #[cfg(feature = "faults")]
-    #[doc(alias = "quiesce_without_consent")]
     #[doc(hidden)]
     pub const fn rest_alone(&mut self) {
         self.quiesces_without_consent = true;

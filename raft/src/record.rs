@@ -18,7 +18,6 @@ pub enum Record {
     /// lose an acknowledged entry.
     Append {
         /// The entries.
-        #[doc(alias = "entries")]
         run: Run,
     },
     /// Lazy. Losing it only costs time, because a leader announces the commit index again.

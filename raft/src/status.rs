@@ -34,7 +34,6 @@ pub struct Status {
     /// The commit index.
     pub commit: Index,
     /// The last index delivered to the application.
-    #[doc(alias = "delivered_index")]
     pub told: Index,
     /// The last compacted index. The node's snapshot covers at least this.
     pub base: Index,
@@ -54,7 +53,6 @@ pub struct Peer {
     /// The next index to send.
     pub next: Index,
     /// Whether a snapshot is being sent to the follower.
-    #[doc(alias = "is_receiving_snapshot")]
     pub snapshot: bool,
     /// Whether the follower has responded since the last but one quorum check.
     pub active: bool,

@@ -38,33 +38,26 @@ pub struct Options {
     /// The maximum message delay, including the disk write that the message waits for. **Classic
     /// mode is atomic only while this bound holds**; in quorum mode it is a hint. All timeouts
     /// other than `votes` are derived from it. Must not be zero. Default: 500 ms.
-    #[doc(alias = "message_delay_max")]
     pub bound: Duration,
     /// Decide on the first quorum of reports instead of briefly waiting for all. Quorum mode only.
     /// Default: off, because a late report may be the one that lets the transaction commit.
-    #[doc(alias = "decide_on_first_quorum")]
     pub eager: bool,
     /// Maximum number of transactions in flight at a coordinator. Further ones are rejected as
     /// busy. At least 1. Default: 65,536.
-    #[doc(alias = "in_flight_transactions_max")]
     pub running_max: usize,
     /// Maximum number of transactions that a participant tracks, including those that it retains
     /// because another participant has not acknowledged an older one. It votes no on further ones.
     /// At least 1. Default: 1,048,576.
-    #[doc(alias = "tracked_transactions_max")]
     pub parts_max: usize,
     /// Number of outcomes that a coordinator retains for clients after all participants have
     /// acknowledged them. Default: 4,096.
-    #[doc(alias = "retained_outcomes_max")]
     pub remembered_max: usize,
     /// Number of records that one step of log compaction (`Reclaim`) may rewrite. At least 1.
     /// Default: 256.
-    #[doc(alias = "reclaim_records_max")]
     pub reclaim_step: usize,
     /// Limits of the service on real nodes. `calls_max` applies to any participant, and the other
     /// fields only to the built-in bank. Default: the defaults of each limit, such as 65,536
     /// pending calls.
-    #[doc(alias = "service_limits")]
     pub service: Limits,
     /// A planted bug, for the tests that must find it. Feature `faults`. Default: `None`.
     #[cfg(feature = "faults")]
@@ -159,7 +152,6 @@ impl Config {
 
     /// Whether this node may coordinate transactions.
     #[must_use]
-    #[doc(alias = "may_coordinate")]
     pub fn coordinates(&self) -> bool {
         let sole_coordinator = self.options.coordinator;
         sole_coordinator.is_none_or(|node| node == self.node)
@@ -204,7 +196,6 @@ pub enum PlantedBug {
     /// A pre-commit is acknowledged before its record is durable.
     UnloggedPreCommit,
     /// A vote that times out counts as yes.
-    #[doc(alias = "VoteTimeoutCountsAsYes")]
     SilenceIsConsent,
     /// A recovered site relies on its own state as if it had never failed.
     RecoveredDecides,

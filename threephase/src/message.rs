@@ -45,7 +45,6 @@ impl Field for Epoch {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Stage {
     /// A coordinator that is not a participant and no longer knows the transaction.
-    #[doc(alias = "ForgottenByCoordinator")]
     Gone,
     /// The site has voted yes.
     Wait,
@@ -109,7 +108,6 @@ pub enum Message {
         epoch: Epoch,
     },
     /// Acknowledges a pre-commit or pre-abort, once it is durable at the sender.
-    #[doc(alias = "AttemptAcknowledged")]
     Attempted {
         /// The transaction.
         transaction: Transaction,
@@ -151,7 +149,6 @@ pub enum Message {
         /// The sender's state.
         stage: Stage,
         /// The round of the sender's newest pre-commit or pre-abort.
-        #[doc(alias = "attempt_epoch")]
         attempt: Epoch,
         /// Whether the sender has crashed since it voted.
         recovered: bool,
@@ -161,12 +158,10 @@ pub enum Message {
         /// The transaction.
         transaction: Transaction,
         /// The newer round.
-        #[doc(alias = "joined_epoch")]
         elected: Epoch,
     },
     /// From a participant that wants to forget the transaction: asks whether the receiver has
     /// applied the outcome.
-    #[doc(alias = "ConfirmOutcomeApplied")]
     Settle {
         /// The transaction.
         transaction: Transaction,
@@ -176,13 +171,11 @@ pub enum Message {
         boot: Boot,
     },
     /// The response to `Settle`: the sender has applied the outcome.
-    #[doc(alias = "OutcomeApplied")]
     Settled {
         /// The transaction.
         transaction: Transaction,
     },
     /// Requests the receiver's current incarnation.
-    #[doc(alias = "RequestIncarnation")]
     Greet {},
     /// Announces the sender's current incarnation.
     Hello {

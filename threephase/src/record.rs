@@ -71,7 +71,6 @@ pub enum Record {
     },
     /// Participant, written by log reclamation: the transaction is decided here, but other
     /// participants may still need the outcome.
-    #[doc(alias = "RetainedOutcome")]
     Over {
         /// The transaction.
         transaction: Transaction,
@@ -82,7 +81,6 @@ pub enum Record {
     },
     /// Participant, written by log reclamation: a commit that must be reapplied when the resource
     /// is rebuilt.
-    #[doc(alias = "RetainedCommit")]
     Effect {
         /// The transaction.
         transaction: Transaction,
@@ -97,7 +95,6 @@ pub enum Record {
         /// The state, in the resource's encoding.
         state: Bytes,
         /// Earlier commits that the state does not include yet.
-        #[doc(alias = "uncheckpointed_commits")]
         open: Vec<Transaction>,
     },
 }

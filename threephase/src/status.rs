@@ -22,19 +22,15 @@ pub struct Status {
     pub mode: Mode,
     /// Number of transactions at this coordinator that are in flight or not acknowledged by all
     /// participants.
-    #[doc(alias = "live_transaction_count")]
     pub live: usize,
     /// The in-doubt transactions, each with the nodes that could resolve it.
     pub in_doubt: Vec<(Transaction, Vec<NodeId>)>,
     /// When the oldest of them became in doubt, on this node's clock. A recovered transaction
     /// counts from startup.
-    #[doc(alias = "in_doubt_since")]
     pub oldest_in_doubt: Option<Time>,
     /// Number of transactions that this participant is executing or retains.
-    #[doc(alias = "tracked_transaction_count")]
     pub parts: usize,
     /// Number of commits that no checkpoint of the resource covers.
-    #[doc(alias = "uncheckpointed_commit_count")]
     pub uncovered: usize,
     /// Transactions committed by this coordinator.
     pub committed: u64,
@@ -43,7 +39,6 @@ pub struct Status {
     /// Number of elections that this node has started to finish an orphaned transaction.
     pub elections: u64,
     /// Number of commits that reached this node before a pre-commit did.
-    #[doc(alias = "skipped_pre_commits")]
     pub skipped: u64,
     /// Counts of invalid messages and requests.
     pub refused: Refused,
@@ -52,10 +47,8 @@ pub struct Status {
 /// Counts of messages that no correct peer sends. A nonzero count indicates a faulty or hostile
 /// peer, a misconfiguration or, in classic mode, a network that violates the assumptions.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-#[doc(alias = "RejectionCounts")]
 pub struct Refused {
     /// Messages from nodes that are not members.
-    #[doc(alias = "non_member_messages")]
     pub strangers: u64,
     /// Messages about a transaction or round that the sender does not own, or that does not involve
     /// this node.
@@ -63,7 +56,6 @@ pub struct Refused {
     /// Outcomes that contradict an earlier one: **atomicity is lost**.
     pub reversed_outcomes: u64,
     /// Requests for heuristic decisions, which this protocol does not support.
-    #[doc(alias = "heuristic_requests")]
     pub by_hand: u64,
 }
 

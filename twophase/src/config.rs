@@ -65,7 +65,6 @@ pub struct Options {
     pub presumption: Presumption,
     /// Enables the read-only optimization: a participant with nothing to undo or redo skips the
     /// second phase. Default: on. Has no effect under [`Presumption::Nothing`].
-    #[doc(alias = "read_only_optimization")]
     pub read_only: bool,
     /// Enables one-phase commit: if a transaction has a single participant, the coordinator
     /// delegates the decision to it. Default: on.
@@ -75,7 +74,6 @@ pub struct Options {
     /// be zero. Default: 100 ms, well above a round trip with two disk writes.
     ///
     /// The timer sends a small reminder. Work is resent only to a participant that lacks it.
-    #[doc(alias = "resend_timeout")]
     pub resend: Duration,
     /// Number of `Prepare` rounds without any response from a participant after which the
     /// transaction is aborted. The coordinator keeps waiting for participants that respond that
@@ -94,30 +92,24 @@ pub struct Options {
     ///
     /// With the default, a participant releases its locks within 1.6 s after a coordinator outage
     /// of up to 30 s, and within 26 s after a long outage.
-    #[doc(alias = "inquiry_timeout")]
     pub inquire: Duration,
     /// Maximum number of transactions in flight at a coordinator. Further ones are rejected as
     /// busy. A participant accepts no new `Prepare` while it tracks twice the larger of this and
     /// `span_max`. At least 1. Default: 65,536.
-    #[doc(alias = "in_flight_transactions_max")]
     pub running_max: usize,
     /// Maximum number of transactions that may begin after the oldest one still in flight.
     /// Participants must retain their outcomes until that one has finished. At least 1. Default:
     /// 1,048,576.
-    #[doc(alias = "transaction_window_max")]
     pub span_max: u64,
     /// Number of outcomes that a coordinator retains for clients after all participants have
     /// acknowledged them. Default: 4,096.
-    #[doc(alias = "retained_outcomes_max")]
     pub remembered_max: usize,
     /// Number of records that one step of log compaction (`Reclaim`) may rewrite. At least 1.
     /// Default: 256.
-    #[doc(alias = "reclaim_records_max")]
     pub reclaim_step: usize,
     /// Limits of the service on real nodes. `calls_max` applies to any participant, and the other
     /// fields only to the built-in bank. Default: the defaults of each limit, such as 65,536
     /// pending calls.
-    #[doc(alias = "service_limits")]
     pub service: Limits,
     /// A planted bug, for the tests that must find it. Feature `faults`. Default: `None`.
     #[cfg(feature = "faults")]
@@ -221,7 +213,6 @@ impl Config {
 
     /// Whether this node may coordinate transactions.
     #[must_use]
-    #[doc(alias = "may_coordinate")]
     pub fn coordinates(&self) -> bool {
         self.options.coordinator.is_none_or(|node| node == self.node)
     }
@@ -258,7 +249,6 @@ pub enum PlantedBug {
     /// transaction that one participant has already committed.
     CommitBeforeDisk,
     /// Misuse of `Early`: the client is notified of a commit that is not yet durable.
-    #[doc(alias = "ClientNotifiedBeforeDisk")]
     WrongEarly,
     /// The coordinator forgets a commit after the first acknowledgement. A participant that is
     /// still in doubt is then told that the transaction aborted.
@@ -275,7 +265,6 @@ pub enum PlantedBug {
     /// addressed to another incarnation.
     AmnesiacVoter,
     /// A vote that times out counts as yes.
-    #[doc(alias = "VoteTimeoutCountsAsYes")]
     SilenceIsConsent,
     /// A client that asks for a forgotten outcome receives the presumption.
     PresumesForClients,

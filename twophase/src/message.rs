@@ -17,7 +17,6 @@ pub(crate) const NO_INCARNATION: Boot = Boot(0);
 
 /// A participant's vote.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[doc(alias = "ParticipantVote")]
 pub enum Ballot {
     /// The participant has durably stored everything that it needs to commit or abort.
     Yes,
@@ -112,7 +111,6 @@ pub enum Message {
         oldest_live: Transaction,
     },
     /// The response to [`Message::CommitOnePhase`].
-    #[doc(alias = "OnePhaseOutcome")]
     Ended {
         /// The transaction ID.
         transaction: Transaction,
@@ -143,7 +141,6 @@ pub enum Message {
     /// Requests a [`Message::Hello`]. Sent by a coordinator that does not know a participant's
     /// current incarnation or has lost its connection to it. It also prompts the participant to
     /// inquire, because its in-doubt transactions may have been decided in the meantime.
-    #[doc(alias = "RequestIncarnation")]
     Greet {},
     /// Announces the sender's current incarnation. Sent at startup, in response to
     /// [`Message::Greet`], and in response to a request addressed to another incarnation.

@@ -75,7 +75,6 @@ pub enum Record {
     },
     /// Participant: an operator's heuristic decision. Forced. Losing it would hide a decision that
     /// may be wrong.
-    #[doc(alias = "HeuristicDecision")]
     ByHand {
         /// The transaction ID.
         transaction: Transaction,
@@ -89,14 +88,11 @@ pub enum Record {
         /// The transaction ID.
         transaction: Transaction,
         /// The heuristic decision.
-        #[doc(alias = "heuristic_outcome")]
         by_hand: Outcome,
         /// The actual outcome.
-        #[doc(alias = "actual_outcome")]
         truth: Outcome,
     },
     /// Participant: an operator has acknowledged the damage. Not forced.
-    #[doc(alias = "DamageAcknowledged")]
     Seen {
         /// The transaction ID.
         transaction: Transaction,
@@ -107,7 +103,6 @@ pub enum Record {
         /// The state, in the resource's encoding.
         state: Bytes,
         /// Earlier commits that the state does not include yet.
-        #[doc(alias = "open_commits")]
         open: Vec<Transaction>,
     },
 }

@@ -20,7 +20,6 @@ pub struct Status {
     pub boot: Boot,
     /// Number of transactions at this coordinator that are in flight or not acknowledged by all
     /// participants.
-    #[doc(alias = "live_transaction_count")]
     pub live: usize,
     /// The in-doubt transactions, each with the nodes that could resolve it. A transaction is
     /// blocked if none of them responds.
@@ -29,10 +28,8 @@ pub struct Status {
     /// counts from startup.
     pub oldest_in_doubt: Option<Time>,
     /// Number of transactions that this participant is executing or retains.
-    #[doc(alias = "participation_count")]
     pub parts: usize,
     /// Number of commits that no checkpoint of the resource covers.
-    #[doc(alias = "uncheckpointed_commit_count")]
     pub uncovered: usize,
     /// Number of wrong heuristic decisions that no operator has acknowledged.
     pub damage: usize,
@@ -47,10 +44,8 @@ pub struct Status {
 /// Counts of messages that no correct peer sends. A nonzero count indicates a faulty or hostile
 /// peer, or a misconfiguration.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-#[doc(alias = "InvalidMessageCounts")]
 pub struct Refused {
     /// Messages from nodes that are not members.
-    #[doc(alias = "non_member_messages")]
     pub strangers: u64,
     /// Messages about a transaction that the sender does not coordinate, or that does not involve
     /// this node.

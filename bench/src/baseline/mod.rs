@@ -110,7 +110,6 @@ impl Gateway for SharedGateway {
 
 /// A gateway to a baseline.
 #[derive(Debug)]
-#[doc(alias = "BaselineGateway")]
 pub struct Floor(Backend);
 
 #[derive(Debug)]
@@ -122,7 +121,6 @@ enum Backend {
 impl Floor {
     /// Returns the number of disk syncs, or zero without a disk.
     #[must_use]
-    #[doc(alias = "sync_count")]
     pub fn syncs(&self) -> u64 {
         match &self.0 {
             Backend::Echo => 0,

@@ -40,7 +40,6 @@ pub struct SearchStep {
     pub held: bool,
     /// Why the run missed the bound or could not be [measured](Self::is_measured); empty if it
     /// held.
-    #[doc(alias = "reason")]
     pub why: String,
 }
 

@@ -27,17 +27,14 @@ const SYNC_TIME: Duration = Duration::from_micros(100);
 /// Longer than any election with default options.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// A participant that is blocked for this long stays blocked until the failure is repaired.
-#[doc(alias = "OBSERVATION_PERIOD")]
 pub const WATCHED: Duration = Duration::from_secs(60);
 
 /// The step at which the coordinator is killed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Step {
     /// Only the first participant has received the request to vote.
-    #[doc(alias = "OnePrepareReceived")]
     OneAsked,
     /// All have received it.
-    #[doc(alias = "AllPreparesReceived")]
     AllAsked,
     /// All have voted, and the coordinator has not received the votes.
     AllVoted,
@@ -48,10 +45,8 @@ pub enum Step {
     /// The coordinator has decided, and no participant knows the decision.
     Decided,
     /// Only the first participant has received the decision.
-    #[doc(alias = "OneDecisionReceived")]
     OneTold,
     /// All have received it.
-    #[doc(alias = "AllDecisionsReceived")]
     AllTold,
 }
 
@@ -104,10 +99,8 @@ pub struct Cell {
     pub ending: Ending,
     /// Time from the kill until the last participant that voted learned the outcome, at most
     /// [`WATCHED`].
-    #[doc(alias = "blocked_time")]
     pub blocked: Duration,
     /// The number of participants that still held locks after that time.
-    #[doc(alias = "lock_holder_count")]
     pub locks: usize,
 }
 
@@ -136,7 +129,6 @@ pub struct Row {
     /// The step at which the coordinator was killed.
     pub step: Step,
     /// Whether the first participant is partitioned from the others at the same moment.
-    #[doc(alias = "is_partitioned")]
     pub partition: bool,
     /// In the order of [`PROTOCOLS`]. `None` if the protocol has no such step.
     pub cells: [Option<Cell>; 4],

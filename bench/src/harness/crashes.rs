@@ -28,7 +28,6 @@ const PAYLOAD_BYTES: usize = 64;
 ///
 /// # Errors
 /// If the options are invalid, an invariant is violated, or even the full cluster does not commit.
-#[doc(alias = "tolerated_crash_count")]
 pub fn survived<A: Algorithm>(node_count: u16, options: &A::Options) -> Result<u16, String> {
     if !commits_after_crashes::<A>(node_count, 0, options)? {
         return Err(format!("{} commits nothing at all", A::NAME));

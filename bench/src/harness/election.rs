@@ -13,21 +13,16 @@ use std::{ops::RangeInclusive, time::Duration};
 #[derive(Clone, PartialEq, Debug)]
 pub struct Election {
     /// The number of members, including those that are down.
-    #[doc(alias = "server_count")]
     pub servers: u16,
     /// How many are down from the start, not counting the leader that will crash.
-    #[doc(alias = "down_count")]
     pub down: u16,
     /// How many survivors lack the last entry, and so cannot be elected.
-    #[doc(alias = "ineligible_count")]
     pub ineligible: u16,
     /// The election timeout range. The heartbeat interval is half its minimum.
-    #[doc(alias = "election_timeout")]
     pub timeout: RangeInclusive<Duration>,
     /// One-way delay, uniform.
     pub delay: RangeInclusive<Duration>,
     /// Duration of a disk write.
-    #[doc(alias = "sync_latency")]
     pub sync: Duration,
     /// A cluster without a leader for this long counts as never electing one.
     pub cutoff: Duration,
@@ -43,7 +38,6 @@ impl Election {
     /// cannot be elected. Network and disk are fitted to the published measurements: 2.2 ms ±20 %
     /// one way, and 8 ms per write.
     #[must_use]
-    #[doc(alias = "from_raft_paper")]
     pub fn published(timeout: RangeInclusive<Duration>) -> Self {
         Self {
             servers: 5,
@@ -234,7 +228,6 @@ pub fn cost(server_count: u16, pre_vote: bool) -> Result<(u64, u64), String> {
 ///
 /// # Errors
 /// If the options are invalid, or an invariant is violated.
-#[doc(alias = "has_split_vote")]
 pub fn splits(
     server_count: u16,
     alive_count: u16,

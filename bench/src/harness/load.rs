@@ -25,12 +25,10 @@ pub trait Load<P: Protocol> {
     fn propose(&mut self, count: usize, submit: &mut impl FnMut(NodeId, P::Request));
 
     /// Whether an event is the response that a command's proposer waits for.
-    #[doc(alias = "is_response")]
     fn is_answer(event: &P::Event) -> bool;
 
     /// Handles an event that `node` reports; `submit` sends requests to the same node. Returns how
     /// many commands this event decides there.
-    #[doc(alias = "on_event")]
     fn told(&mut self, node: NodeId, event: P::Event, submit: &mut impl FnMut(P::Request)) -> u64;
 }
 

@@ -23,7 +23,6 @@ pub const ACCOUNTS: u64 = 1_000;
 /// Warm-up transfers before measuring, because nodes and clients do not all start together.
 const WARMUP_TRANSFERS: u64 = 10 * CLIENTS;
 /// Duration of a disk write.
-#[doc(alias = "SYNC_LATENCY")]
 pub const SYNC: Duration = Duration::from_micros(100);
 /// A transaction deadlocked with prepared lock holders is aborted after about this long.
 const VOTE_TIMEOUT: Duration = Duration::from_millis(20);
@@ -39,7 +38,6 @@ pub const POLICIES: [(&str, LockPolicy); 3] = [
 pub trait Locking: Algorithm {
     /// The default options with this policy, and a vote timeout that is short for a benchmark but
     /// long for a commit.
-    #[doc(alias = "options_with_policy")]
     fn locking(policy: LockPolicy) -> Self::Options;
 }
 
@@ -74,7 +72,6 @@ pub struct Goodput {
 impl Goodput {
     /// The sum of both periods.
     #[must_use]
-    #[doc(alias = "merge")]
     pub fn and(self, other: Self) -> Self {
         Self {
             elapsed: self.elapsed + other.elapsed,
@@ -85,7 +82,6 @@ impl Goodput {
 
     /// Commits per second.
     #[must_use]
-    #[doc(alias = "commits_per_second")]
     pub fn a_second(&self) -> f64 {
         self.committed as f64 / self.elapsed.as_secs_f64()
     }
@@ -101,7 +97,6 @@ impl Goodput {
 /// closed-loop clients, each of which starts its next transfer when the previous one commits. A
 /// transfer moves one unit between two accounts at every participant. An aborted transfer is
 /// retried after up to four delays and keeps its age.
-#[doc(alias = "ContendedCluster")]
 pub struct Contended<A: Locking> {
     world: World<A>,
     keys: Keys,

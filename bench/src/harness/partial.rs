@@ -11,7 +11,6 @@ use std::{fmt, time::Duration};
 
 /// The topology of the remaining links.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[doc(alias = "Topology")]
 pub enum Shape {
     /// Five nodes. One follower keeps its links and all other links fail. The leader has lost its
     /// quorum, but the only node that has one still hears from it.
@@ -43,15 +42,12 @@ impl fmt::Display for Shape {
 pub struct Verdict {
     /// Time from the failure until a command proposed after it commits. `None` if that exceeds
     /// [`LASTING`].
-    #[doc(alias = "time_to_commit")]
     pub progress: Option<Duration>,
     /// Number of epochs in which some node learned of a leader after the failure.
-    #[doc(alias = "epoch_count")]
     pub epochs: usize,
 }
 
 /// How long the failure lasts.
-#[doc(alias = "FAILURE_DURATION")]
 pub const LASTING: Duration = Duration::from_secs(20);
 /// Longer than any first election takes.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
@@ -69,7 +65,6 @@ pub fn multipaxos_timeout(options: &multipaxos::Options) -> Duration {
 ///
 /// # Errors
 /// If the options are invalid, an invariant is violated, or no initial leader is elected.
-#[doc(alias = "run_link_failure")]
 pub fn fail<A>(shape: Shape, options: &A::Options) -> Result<Verdict, String>
 where
     A: Algorithm<Request = Request, Event = Event>,

@@ -30,7 +30,6 @@ const MAX_ATTEMPTS: u32 = 20;
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// A cluster, its directory and its single client.
-#[doc(alias = "QuicCluster")]
 pub struct Quic<A: Runnable> {
     // Dropped first: the nodes' tasks run on it, and dropping it waits for their threads.
     runtime: Option<Runtime>,

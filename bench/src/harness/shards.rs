@@ -44,7 +44,6 @@ const VALUE: Bytes = Bytes::from_static(&[7; 64]);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outage {
     /// The time until another client's transaction on the same keys commits.
-    #[doc(alias = "Bounded")]
     Ends {
         /// The median over all failures.
         median: Duration,
@@ -52,7 +51,6 @@ pub enum Outage {
         longest: Duration,
     },
     /// At least one outage exceeded [`WATCHED`].
-    #[doc(alias = "Indefinite")]
     Lasts {
         /// The number of nodes that were still in doubt then, holding their locks.
         in_doubt: usize,

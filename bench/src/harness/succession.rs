@@ -23,10 +23,8 @@ const LEADER: NodeId = NodeId(1);
 const CANDIDATE: NodeId = NodeId(2);
 
 /// Bytes of an entry's command.
-#[doc(alias = "PAYLOAD_BYTES")]
 pub const PAYLOAD: usize = 256;
 /// The number of voters, including the failed leader.
-#[doc(alias = "NODE_COUNT")]
 pub const NODES: u16 = 5;
 
 /// The cost until an event.
@@ -44,10 +42,8 @@ pub struct Cost {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Succession {
     /// The cost until the candidate leads. `None` if it never does.
-    #[doc(alias = "election_cost")]
     pub elected: Option<Cost>,
     /// The cost until all entries that it found in its log are known to be committed.
-    #[doc(alias = "repair_cost")]
     pub repaired: Option<Cost>,
 }
 

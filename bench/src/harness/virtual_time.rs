@@ -23,7 +23,6 @@ const DRAIN_TIME: Duration = Duration::from_millis(10);
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// A cluster in virtual time with one client.
-#[doc(alias = "VirtualTimeCluster")]
 pub struct VirtualTime<A: Algorithm, L> {
     world: World<A>,
     load: L,
@@ -75,7 +74,6 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
     ///
     /// # Errors
     /// As [`new`](Self::new).
-    #[doc(alias = "count_pipelined_traffic")]
     pub fn stream(
         node_count: u16,
         options: &A::Options,
@@ -103,7 +101,6 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
     ///
     /// # Errors
     /// If an invariant is violated, or there is no response within a minute.
-    #[doc(alias = "measure_commit_latency")]
     pub fn decide(&mut self) -> Result<Duration, String> {
         Ok(self.bill()?.0)
     }
@@ -113,7 +110,6 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
     ///
     /// # Errors
     /// As [`decide`](Self::decide).
-    #[doc(alias = "measure_command")]
     pub fn bill(&mut self) -> Result<(Duration, Counts), String> {
         let counts_before = self.world.counts();
         let mut requests = Vec::new();
@@ -205,7 +201,6 @@ impl<A: Algorithm, L: Load<A>> VirtualTime<A, L> {
 pub const DUEL_NODES: usize = 9;
 /// How duelling proposers back off after losing a ballot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[doc(alias = "BackoffPolicy")]
 pub struct Policy {
     /// Its name in benchmarks.
     pub name: &'static str,
@@ -293,7 +288,6 @@ pub const STAGED_DELAY: Duration = Duration::from_millis(3);
 ///
 /// # Errors
 /// If an invariant is violated.
-#[doc(alias = "run_staged_duel")]
 pub fn staged(
     node_count: usize,
     start_times: &[Duration],

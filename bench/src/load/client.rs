@@ -16,7 +16,6 @@ use net_quic::Session;
 use std::{panic::AssertUnwindSafe, time::Duration};
 
 /// One operation to send.
-#[doc(alias = "Request")]
 pub struct Question {
     /// Whether the operation reads or writes.
     pub kind: Kind,
@@ -102,7 +101,6 @@ impl LoadClient {
     }
 
     /// The next operation.
-    #[doc(alias = "next_request")]
     pub fn question(&mut self) -> Question {
         let (kind, operation) = self.operations.next().expect("a workload has no end");
         self.build_request(kind, operation)
@@ -131,7 +129,6 @@ impl LoadClient {
     }
 
     /// Draws the next operation, and returns only its key number.
-    #[doc(alias = "next_key_number")]
     pub fn next_number(&mut self) -> u64 {
         let next = self.operations.next();
         next.map_or(0, |(_, operation)| key_number_and_value(operation).0)

@@ -9,7 +9,6 @@ use tokio::task::JoinSet;
 pub type Load = super::Load<Connections>;
 
 /// A boxed future.
-#[doc(alias = "BoxFuture")]
 pub type Work<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// As [`super::trial`].

@@ -13,7 +13,6 @@ pub struct Replica {
     /// The node.
     pub node: NodeId,
     /// The site from which it is called; none for a client without a location.
-    #[doc(alias = "client_site")]
     pub from: Option<usize>,
 }
 
@@ -116,7 +115,6 @@ impl Groups {
     }
 
     /// The group that owns an operation's key. Operations without a key go to the first group.
-    #[doc(alias = "group_of")]
     pub fn of(&self, client: u32, operation: Option<&Operation>) -> usize {
         let key = match operation {
             _ if self.count() == 1 => return 0,
@@ -128,13 +126,11 @@ impl Groups {
     }
 
     /// The number of partitions that can fail independently: groups, or shards.
-    #[doc(alias = "partition_count")]
     pub fn parts(&self) -> usize {
         self.shards.map_or(self.count(), usize::from)
     }
 
     /// The partitions that a completed operation, sent to `group`, proves to be available.
-    #[doc(alias = "partitions_proven_available")]
     pub fn proven(&self, group: usize, request: &Question) -> Vec<usize> {
         match request.transaction {
             Some(transaction) => transaction.concerned().into_iter().collect(),
@@ -143,7 +139,6 @@ impl Groups {
     }
 
     /// The group to which a probe of a partition is sent.
-    #[doc(alias = "group_for_partition")]
     pub fn serving(&self, partition: usize) -> usize {
         partition % self.count()
     }

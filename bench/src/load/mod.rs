@@ -52,21 +52,18 @@ use tokio::{task::JoinSet, time::Instant};
 /// A load and everything that its clients share.
 pub struct Load<C> {
     /// The number of nodes that hold data, counting from node 1.
-    #[doc(alias = "node_count")]
     pub nodes: u16,
     /// The nodes' contract, which decides how clients call.
     pub contract: Contract,
     /// The operations.
     pub workload: Workload,
     /// The number of clients.
-    #[doc(alias = "client_count")]
     pub clients: u32,
     /// Operations per second of an open loop.
     pub rate: Option<f64>,
     /// The measurement window and the client timeout.
     pub window: Window,
     /// The extra time that a response may take because of the links between the nodes.
-    #[doc(alias = "link_allowance")]
     pub slack: Duration,
     /// Sends calls to the nodes.
     pub caller: C,
@@ -81,7 +78,6 @@ pub struct Load<C> {
     /// The operations of an open loop that wait for a free client.
     pub backlog: Backlog,
     /// When the run began, warm-up included.
-    #[doc(alias = "started_at")]
     pub began: Instant,
 }
 
@@ -110,7 +106,6 @@ impl Load<Connections> {
     }
 
     /// Updates the addresses: nodes may have joined.
-    #[doc(alias = "update_addresses")]
     pub fn reach(&self, addresses: &BTreeMap<NodeId, SocketAddr>) {
         for (node, address) in addresses {
             self.caller.set_address(*node, *address);

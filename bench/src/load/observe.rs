@@ -65,7 +65,6 @@ impl ShardLiveness {
 
 /// Reports that no read succeeded during the load. The history then cannot be checked, even if all
 /// accounts are read afterwards.
-#[doc(alias = "unobserved_reason")]
 pub fn unobserved<C>(load: &Load<C>) -> Option<String> {
     let is_observed = load.records.have_reads() || load.records.changed().is_empty();
     (!is_observed).then(|| {

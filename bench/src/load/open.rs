@@ -32,7 +32,6 @@ impl Default for Backlog {
 impl Backlog {
     /// A backlog of at most `capacity` operations.
     #[must_use]
-    #[doc(alias = "with_capacity")]
     pub const fn of(capacity: usize) -> Self {
         Self { capacity, is_exceeded: AtomicBool::new(false) }
     }

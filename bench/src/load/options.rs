@@ -21,7 +21,6 @@ pub struct LoadOptions {
     pub participants: Option<u16>,
     /// The share of operations that use a key of their client's site. The others use any key. Key
     /// `k` belongs to site `k % sites`.
-    #[doc(alias = "site_key_share")]
     pub site_keys: f64,
 }
 

@@ -31,7 +31,6 @@ pub struct Outages {
 
 /// A period of unavailability after a fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[doc(alias = "Outage")]
 pub struct Away {
     /// Its start.
     pub since: Duration,
@@ -294,7 +293,6 @@ impl Outages {
 
     /// Records the start of a fault with delayed effect. Call [`struck`](Self::struck) once it has
     /// taken effect.
-    #[doc(alias = "record_fault_start")]
     pub fn begins(&self, fault_index: usize, now: Duration) {
         let mut observations = self.lock();
         mark_next_fault(&mut observations, now);
@@ -302,7 +300,6 @@ impl Outages {
     }
 
     /// A fault has taken effect.
-    #[doc(alias = "record_fault_effect")]
     pub fn struck(&self, fault_index: usize, now: Duration) {
         let mut observations = self.lock();
         if observations[fault_index].times.armed_at.is_none() {
@@ -328,7 +325,6 @@ impl Outages {
     }
 
     /// A group has completed a write of a measured client.
-    #[doc(alias = "record_write_success")]
     pub fn done(&self, group: usize, started_at: Duration, ended_at: Duration) {
         self.record(Traffic::WRITES, group, (started_at, ended_at), true);
     }
@@ -342,13 +338,11 @@ impl Outages {
 
     /// Records that a client gave up a write, or that a coordinator aborted it because other
     /// nodes did not respond.
-    #[doc(alias = "record_write_failure")]
     pub fn undone(&self, group: usize, started_at: Duration, ended_at: Duration) {
         self.record(Traffic::WRITES, group, (started_at, ended_at), false);
     }
 
     /// The groups that have not served since a fault.
-    #[doc(alias = "unavailable_groups")]
     pub fn waiting(&self, fault_index: usize) -> Vec<usize> {
         let observations = self.lock();
         let groups = observations[fault_index].writes.iter().enumerate();
@@ -357,7 +351,6 @@ impl Outages {
     }
 
     /// Whether service has come back since a fault.
-    #[doc(alias = "has_recovered")]
     pub fn is_back(&self, fault_index: usize) -> bool {
         let observations = self.lock();
         let mut groups = observations[fault_index].writes.iter();
@@ -366,7 +359,6 @@ impl Outages {
 
     /// The longer of the outages of writes and reads that a fault caused; `None` if either had not
     /// ended by the end of the run.
-    #[doc(alias = "outage")]
     pub fn away(&self, fault_index: usize) -> Option<Away> {
         let observations = &self.lock()[fault_index];
         let write_outage = observations.outage(Traffic::WRITES)?;

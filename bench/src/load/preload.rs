@@ -57,7 +57,6 @@ pub fn is_needed<C>(load: &Load<C>) -> bool {
 ///
 /// # Errors
 /// If the nodes would always reject such an operation, with their reason.
-#[doc(alias = "try_payload_size")]
 pub async fn trial<C: Caller>(load: &Load<C>) -> anyhow::Result<()> {
     let mut client = load.client(u32::MAX - 1)?;
     load.open(&mut client).await;
@@ -73,7 +72,6 @@ pub async fn trial<C: Caller>(load: &Load<C>) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If a write is permanently rejected, or the preload is too slow.
-#[doc(alias = "preload_keys")]
 pub async fn fill<C: Caller>(
     load: &Arc<Load<C>>,
     mut on_progress: impl FnMut(u64),

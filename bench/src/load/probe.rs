@@ -51,7 +51,6 @@ pub async fn probe<C: Caller>(load: Arc<Load<C>>, fault_index: usize) {
 }
 
 /// Whether the cluster is serving: in every group and shard, some node completes an operation.
-#[doc(alias = "is_serving")]
 pub async fn serves<C: Caller>(load: &Arc<Load<C>>) -> bool {
     let mut probes = JoinSet::new();
     for partition in 0..load.groups.parts() {

@@ -22,7 +22,6 @@ use std::{
 };
 
 /// An operation that has started.
-#[doc(alias = "PendingOperation")]
 pub struct Begun {
     /// Index of the client.
     pub client: u32,
@@ -42,7 +41,6 @@ pub struct Transfers {
     /// Certainly executed.
     pub done: u64,
     /// Possibly executed.
-    #[doc(alias = "uncertain")]
     pub open: u64,
     /// The same two numbers of transfers for each account. Counted for the checker only.
     pub accounts: BTreeMap<u64, (u64, u64)>,
@@ -95,7 +93,6 @@ impl ClientRecords {
     }
 
     /// Measured reads that found no value.
-    #[doc(alias = "empty_read_count")]
     pub const fn found_nothing(&self) -> u64 {
         self.empty_read_count
     }
@@ -274,7 +271,6 @@ impl RecordShards {
     }
 
     /// Records that a client was idle at `intended`, but started the operation late by `lateness`.
-    #[doc(alias = "record_lateness")]
     pub fn late(&self, client: u32, intended: Duration, lateness: Duration) {
         self.shard(client).record(client, Event::Late { intended, lateness });
     }
@@ -301,7 +297,6 @@ impl RecordShards {
     }
 
     /// Records a preload write or a final read, for the checker only.
-    #[doc(alias = "record_in_history")]
     pub fn remember(
         &self,
         client: u32,
@@ -314,7 +309,6 @@ impl RecordShards {
     }
 
     /// Records the outcome of a transfer, for the checker only.
-    #[doc(alias = "record_transfer")]
     pub fn transferred(&self, client: u32, account: u64, outcome: Outcome) {
         let counts = execution_counts(outcome);
         if self.records_history && counts != (0, 0) {
@@ -325,7 +319,6 @@ impl RecordShards {
 
     /// Records the outcome of a transaction on shards, for the checker only. Ignores other
     /// operations.
-    #[doc(alias = "record_transaction")]
     pub fn transacted(
         &self,
         client: u32,
@@ -344,7 +337,6 @@ impl RecordShards {
     }
 
     /// All keys that may have been written.
-    #[doc(alias = "written_keys")]
     pub fn written(&self) -> BTreeSet<Bytes> {
         let mut written_keys = BTreeSet::new();
         for records in &self.shards {
@@ -361,7 +353,6 @@ impl RecordShards {
     }
 
     /// The numbers of all accounts that transactions may have changed.
-    #[doc(alias = "changed_accounts")]
     pub fn changed(&self) -> BTreeSet<u64> {
         let mut changed_accounts = BTreeSet::new();
         for records in &self.shards {
@@ -382,7 +373,6 @@ impl RecordShards {
     }
 
     /// Merges the records of all clients.
-    #[doc(alias = "merge")]
     pub fn close(self) -> ClientRecords {
         let mut shards = self
             .shards

@@ -20,14 +20,12 @@ impl Refusals {
     }
 
     /// Records a rejection that the same operation would always get.
-    #[doc(alias = "record_permanent")]
     pub fn note_for_good(&self, reason: &impl Display) {
         self.note(reason);
         self.first_permanent.get_or_init(|| reason.to_string());
     }
 
     /// The first permanent rejection.
-    #[doc(alias = "first_permanent")]
     pub fn for_good(&self) -> Option<&str> {
         self.first_permanent.get().map(String::as_str)
     }

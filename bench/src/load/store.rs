@@ -108,7 +108,6 @@ pub(super) fn outcome(response: &Answer) -> Outcome {
 
 impl Transaction {
     /// The zero-based indexes of the shards that the transaction touches.
-    #[doc(alias = "shard_indexes")]
     pub fn concerned(self) -> SortedSet<usize> {
         self.accounts.shard_indexes()
     }

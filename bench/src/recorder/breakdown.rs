@@ -126,7 +126,6 @@ impl Breakdown {
     }
 
     /// Fills in the latencies of the sites.
-    #[doc(alias = "fill_site_latencies")]
     pub fn fill(&self, sites: &mut [Site]) {
         for (site, times) in sites.iter_mut().zip(&self.sites) {
             let mut merged = times.reads.clone();

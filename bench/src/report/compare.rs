@@ -36,7 +36,6 @@ const SEED: u64 = 1;
 
 /// Verdict on a difference.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[doc(alias = "Verdict")]
 pub enum Call {
     /// The whole interval lies on the worse side.
     Worse,
@@ -44,7 +43,6 @@ pub enum Call {
     Better,
     /// Inconclusive: the interval shows no relevant difference, or there is no interval, and the
     /// difference is not large enough to count without one.
-    #[doc(alias = "Inconclusive")]
     Open,
 }
 

@@ -11,7 +11,6 @@ impl Environment {
     /// This machine and the source tree at `root`, with `busy_threads` processes and client threads that
     /// compute at the same time.
     #[must_use]
-    #[doc(alias = "detect")]
     pub fn here(root: &Path, busy_threads: u32) -> Self {
         let cores = cores();
         Self {

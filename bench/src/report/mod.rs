@@ -173,7 +173,6 @@ impl Report {
     /// Returns the path of the HTML page for the report that [`read`](Self::read) finds at `dir`.
     /// The page is next to that file and has the same stem: `before.json` has `before.html`.
     #[must_use]
-    #[doc(alias = "page_path")]
     pub fn page(dir: &Path) -> PathBuf {
         if !is_report_file(dir) {
             return dir.join("report.html");

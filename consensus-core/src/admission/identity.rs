@@ -42,7 +42,6 @@ impl OwnDisk {
 
     /// The same disk, for a node that the entry at `index` may have added without a disk ID.
     #[must_use]
-    #[doc(alias = "with_first_index_without_disk_id")]
     pub const fn or_unnamed_from(self, index: Index) -> Self {
         Self { unnamed_from: Some(index), ..self }
     }
@@ -55,7 +54,6 @@ impl OwnDisk {
 
     /// The first index at which an unnamed member refers to this disk, if any.
     #[must_use]
-    #[doc(alias = "first_index_without_disk_id")]
     pub const fn unnamed_from(&self) -> Option<Index> {
         self.unnamed_from
     }
@@ -68,7 +66,6 @@ impl OwnDisk {
 
     /// Whether `member`, this node's entry in the membership at `index`, refers to this disk.
     #[must_use]
-    #[doc(alias = "is_referenced_by")]
     pub fn is_meant_by(&self, index: Index, member: &Member) -> bool {
         match member.disk == DiskId::default() {
             true => self.unnamed_from.is_some_and(|first_index| index >= first_index),
@@ -118,7 +115,6 @@ impl OwnDisk {
 /// How a node's current disk relates to one replicated log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
-#[doc(alias = "MembershipStatus")]
 pub enum Standing {
     /// The disk bootstrapped the group. Also assumed for a peer whose release sends no standing.
     Initial,
@@ -132,7 +128,6 @@ pub enum Standing {
 impl Standing {
     /// The index of a committed membership that refers to the disk; zero if none is known.
     #[must_use]
-    #[doc(alias = "committed_membership_index")]
     pub const fn listed_at(self) -> Index {
         match self {
             Self::Added(index) => index,
@@ -201,7 +196,6 @@ pub struct Claim {
     /// The disk's standing in every log that `logs` does not list.
     pub standing: Standing,
     /// Logs in which the disk is [`Standing::Added`], each with that index.
-    #[doc(alias = "added_index_by_log")]
     pub logs: Vec<(u16, Index)>,
 }
 

@@ -8,10 +8,8 @@ use crate::{DiskId, Index, NodeId};
 #[non_exhaustive]
 pub struct PeerHistory<'a> {
     /// The disk with which the peer bootstrapped the group, if that was recorded.
-    #[doc(alias = "bootstrap_disk")]
     pub bootstrap: Option<DiskId>,
     /// The last claim of the peer that this process has accepted.
-    #[doc(alias = "previous_claim")]
     pub previous: Option<&'a Claim>,
 }
 

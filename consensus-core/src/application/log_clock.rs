@@ -12,7 +12,6 @@ pub struct Tick {
     /// The leader's epoch.
     pub epoch: Epoch,
     /// Milliseconds since the leader learned that it leads this epoch.
-    #[doc(alias = "leader_time_ms")]
     pub led: u64,
 }
 

@@ -171,7 +171,6 @@ pub trait StateMachine {
 
     /// Serves a request that asks which node is the leader, or returns `None` for any other
     /// request. Not linearizable: `leader` is this node's local view.
-    #[doc(alias = "serve_leader_query")]
     fn who_leads(&self, body: &[u8], leader: Option<crate::NodeId>) -> Option<Bytes> {
         let _ = (body, leader);
         None

@@ -290,7 +290,6 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, TypedError> {
 ///
 /// # Errors
 /// [`TypedError::Write`].
-#[doc(alias = "encode_command")]
 pub fn command<T: IndexedApplication>(command: &T::Command) -> Result<Bytes, TypedError> {
     encode_tagged(COMMAND_TAG, command).map(Bytes::from)
 }
@@ -299,7 +298,6 @@ pub fn command<T: IndexedApplication>(command: &T::Command) -> Result<Bytes, Typ
 ///
 /// # Errors
 /// [`TypedError::Write`].
-#[doc(alias = "encode_query")]
 pub fn query<T: IndexedApplication>(query: &T::Query) -> Result<Bytes, TypedError> {
     encode_tagged(QUERY_TAG, query).map(Bytes::from)
 }
@@ -308,7 +306,6 @@ pub fn query<T: IndexedApplication>(query: &T::Query) -> Result<Bytes, TypedErro
 ///
 /// # Errors
 /// [`TypedError::Refused`], [`TypedError::ReplyLost`], [`TypedError::Read`].
-#[doc(alias = "decode_reply")]
 pub fn reply<T: IndexedApplication>(response: &[u8]) -> Result<T::Reply, TypedError> {
     let to_text = |reason| String::from_utf8_lossy(reason).into_owned();
     match response.split_first() {
@@ -388,7 +385,6 @@ where
 }
 
 /// A snapshot of the state, which is encoded when its first chunk is read.
-#[doc(alias = "TypedSnapshot")]
 pub struct Frozen<T> {
     state: Option<T>,
     check_decodes: fn(&[u8]) -> Result<(), TypedError>,

@@ -100,7 +100,6 @@ impl Locks {
     }
 
     /// Reacquires the locks of a transaction that was prepared before a restart.
-    #[doc(alias = "reacquire")]
     pub fn hold(&mut self, transaction: Transaction, age: u64, accounts: Vec<u64>) {
         for account in &accounts {
             self.holders.insert(*account, transaction);
@@ -126,14 +125,12 @@ impl Locks {
 
     /// The number of locks held.
     #[must_use]
-    #[doc(alias = "held_count")]
     pub fn held(&self) -> usize {
         self.holders.len()
     }
 
     /// The number of waiting transactions.
     #[must_use]
-    #[doc(alias = "waiter_count")]
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }

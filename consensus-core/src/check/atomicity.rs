@@ -20,7 +20,6 @@ pub struct Outcomes {
 /// A violation: a transaction has two outcomes, or money was created or lost.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
-#[doc(alias = "AtomicityViolation")]
 pub enum Broken {
     /// AC1: two nodes reached different outcomes for one transaction.
     #[error("transaction {transaction}: {first:?} at node {at}, {then:?} at node {and}")]
@@ -52,7 +51,6 @@ pub enum Broken {
     #[error("{found} in accounts and {in_doubt} in doubt are not the {endowed} there were; {note}")]
     Total {
         /// The initial total.
-        #[doc(alias = "initial_total")]
         endowed: i128,
         /// The sum of all accounts.
         found: i128,
@@ -120,7 +118,6 @@ impl Outcomes {
 ///
 /// # Errors
 /// [`Broken::Total`] if the totals differ.
-#[doc(alias = "check_conservation")]
 pub fn conserved(
     initial_total: i128,
     balances: impl IntoIterator<Item = i128>,

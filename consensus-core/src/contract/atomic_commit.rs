@@ -59,12 +59,10 @@ pub struct Unresolved {
     /// When the oldest of them became in doubt.
     pub since: Option<Time>,
     /// Number of wrong heuristic decisions that no operator has acknowledged.
-    #[doc(alias = "heuristic_damage_count")]
     pub damage: usize,
     /// Decision time of the oldest transaction that this node coordinates and whose outcome a
     /// participant has not acknowledged. That participant's database may be unable to apply the
     /// outcome. If a sole participant makes the decision, this is when the transaction began.
-    #[doc(alias = "oldest_unacknowledged_at")]
     pub unconfirmed: Option<Time>,
 }
 
@@ -78,7 +76,6 @@ impl Unresolved {
 
     /// Merges the summaries of two colocated nodes, which share a clock.
     #[must_use]
-    #[doc(alias = "merge")]
     pub fn and(self, other: Self) -> Self {
         Self {
             in_doubt: self.in_doubt + other.in_doubt,
@@ -162,7 +159,6 @@ pub enum Vote {
 
 /// Where the effect of an outcome is durable.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[doc(alias = "Durability")]
 pub enum Kept {
     /// In the resource's own storage. The participant may delete the transaction's records.
     Resource,
@@ -354,7 +350,6 @@ pub enum Event {
         /// The heuristic decision.
         by_hand: Outcome,
         /// The true outcome.
-        #[doc(alias = "actual_outcome")]
         truth: Outcome,
     },
     /// The transaction definitely did not begin, or this node cannot serve an inquiry. The token
@@ -386,7 +381,6 @@ pub enum AbortReason {
         node: NodeId,
     },
     /// The application that began the transaction requested the abort.
-    #[doc(alias = "Requested")]
     Asked,
     /// The coordinator lost the transaction in a crash, or the surviving nodes decided without the
     /// coordinator.

@@ -21,7 +21,6 @@ pub struct History {
     pub runs: Vec<Run>,
     /// The epoch in which the last entry was accepted. Of two nodes in one group, the node with the
     /// higher epoch has the more up-to-date log. If the epochs are equal, the longer log wins.
-    #[doc(alias = "accepted_epoch")]
     pub accepted: Epoch,
     /// The highest epoch that the node has seen. The next epoch must be higher.
     pub epoch: Epoch,
@@ -45,7 +44,6 @@ impl History {
 
     /// Appends the `entries` that come after the last entry. Returns `false`, and appends
     /// nothing, if that would leave a gap.
-    #[doc(alias = "append")]
     pub fn follow_with(&mut self, entries: &Run) -> bool {
         let next_index = self.last().next();
         if entries.first() > next_index {
@@ -57,7 +55,6 @@ impl History {
 
     /// The index of the last entry, or zero if there is none.
     #[must_use]
-    #[doc(alias = "last_index")]
     pub fn last(&self) -> Index {
         let snapshot_index = self.snapshot.as_ref().map_or(Index::ZERO, |m| m.index);
         self.runs.last().map_or(snapshot_index, Run::last)
@@ -66,7 +63,6 @@ impl History {
     /// Converts the history for a new group whose initial membership is `members`. The old group's
     /// membership entries become no-ops at the same indexes.
     #[must_use]
-    #[doc(alias = "with_initial_members")]
     pub fn founded_by(mut self, members: &Membership) -> Self {
         if let Some(manifest) = &mut self.snapshot {
             manifest.members = members.clone();

@@ -20,7 +20,6 @@ impl Membership {
     /// # Errors
     /// [`Reason::Impossible`] if a change is invalid, or would leave no voter or more than
     /// [`Members::MAX`]; [`Reason::TooFarBehind`] for a learner that has not caught up.
-    #[doc(alias = "with_changes")]
     pub fn changed(
         &self,
         changes: &[MemberChange],
@@ -112,7 +111,6 @@ impl Membership {
 
     /// Whether the voters, and any outgoing voters, are non-empty, distinct and not too many.
     #[must_use]
-    #[doc(alias = "is_valid")]
     pub fn is_sound(&self) -> bool {
         let are_valid =
             |members: &[Member]| Members::new(members.iter().map(|member| member.node)).is_ok();
@@ -143,7 +141,6 @@ impl Manifest {
     /// The newest membership decided up to the snapshot's last entry, even if it is not in effect
     /// yet. The index is that of its entry if known, and otherwise the snapshot's.
     #[must_use]
-    #[doc(alias = "newest_membership")]
     pub fn newest(&self) -> (Index, &Membership) {
         let newest_pending = self.coming.last();
         newest_pending

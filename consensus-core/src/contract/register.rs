@@ -159,11 +159,9 @@ pub enum Event {
         /// The instance of the proposal.
         instance: Instance,
         /// The newest version known to have been proposed.
-        #[doc(alias = "newest_version")]
         by: Version,
         /// Whether the proposed value was sent to acceptors. If so, it may have been chosen. If
         /// not, it was definitely not chosen.
-        #[doc(alias = "was_sent_to_acceptors")]
         offered: bool,
     },
     /// The attempts are exhausted or no quorum is reachable. The outcome is unknown: another node may
@@ -188,7 +186,6 @@ pub enum Reason {
     /// Too many requests are in flight on this node. Retry later.
     Busy,
     /// A hostile peer has exhausted the ballot numbers. Do not retry on this node.
-    #[doc(alias = "BallotsExhausted")]
     Exhausted,
     /// Version zero cannot be proposed.
     NoSuchVersion,

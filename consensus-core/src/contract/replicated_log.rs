@@ -71,7 +71,6 @@ pub enum Request {
         /// The snapshot.
         id: SnapshotId,
         /// Bytes so far.
-        #[doc(alias = "transferred_bytes")]
         bytes: u64,
     },
     /// A snapshot announced by a leader has been received, synced and verified.
@@ -104,7 +103,6 @@ pub enum Event {
         /// The proposal.
         token: Token,
         /// The index of its first command.
-        #[doc(alias = "first_index")]
         first: Index,
         /// The epoch of its entries.
         epoch: Epoch,
@@ -197,7 +195,6 @@ pub enum Reason {
         node: NodeId,
     },
     /// Do not retry: the request is invalid, such as the removal of the last voter.
-    #[doc(alias = "InvalidRequest")]
     Impossible,
     /// A leadership transfer timed out, and the leader has resumed serving.
     TransferFailed,
@@ -250,7 +247,6 @@ pub struct Membership {
     /// The nodes that vote.
     pub voters: Vec<Member>,
     /// The previous voters, which also vote during joint consensus.
-    #[doc(alias = "outgoing_voters")]
     pub outgoing: Vec<Member>,
     /// The nodes that only receive the log.
     pub learners: Vec<Member>,
@@ -334,10 +330,8 @@ pub struct Manifest {
     /// Memberships that were decided by then but take effect later, each with the index of its
     /// entry. Empty if changes take effect immediately. A protocol that needs former memberships
     /// lists them first, followed by the current one.
-    #[doc(alias = "pending_memberships")]
     pub coming: Vec<(Index, Membership)>,
     /// The file size in bytes.
-    #[doc(alias = "size_bytes")]
     pub size: u64,
 }
 

@@ -34,16 +34,13 @@ pub struct LogView {
     /// The newest epoch in which the node participates.
     pub epoch: Epoch,
     /// Index of the last entry.
-    #[doc(alias = "last_index")]
     pub last: Index,
     /// Highest index that the node knows to be committed.
     #[doc(alias = "commit_index")]
     pub commit: Index,
     /// Index of the last compacted entry, which a snapshot covers.
-    #[doc(alias = "compacted_index")]
     pub base: Index,
     /// Bytes of entries in memory.
-    #[doc(alias = "memory_bytes")]
     pub bytes: usize,
     /// On a leader: the progress of all other members.
     pub peers: Vec<PeerView>,
@@ -62,7 +59,6 @@ pub struct PeerView {
     pub next: Index,
     /// Whether the leader is sending a snapshot, because the entries that the peer needs are
     /// compacted.
-    #[doc(alias = "is_sending_snapshot")]
     pub snapshot: bool,
     /// Whether the leader has heard from the peer recently. `None` if the protocol does not track
     /// it.

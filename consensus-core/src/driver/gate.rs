@@ -75,7 +75,6 @@ impl Gate {
     /// The highest LSN that has been reported durable to this gate.
     #[inline]
     #[must_use]
-    #[doc(alias = "durable_lsn")]
     pub const fn durable(&self) -> Lsn {
         self.durable
     }

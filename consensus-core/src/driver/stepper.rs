@@ -43,7 +43,6 @@ impl<P: Protocol> Stepper<P> {
     /// The highest durable LSN.
     #[inline]
     #[must_use]
-    #[doc(alias = "durable_lsn")]
     pub const fn durable(&self) -> Lsn {
         self.gate.durable()
     }
@@ -76,7 +75,6 @@ impl<P: Protocol> Stepper<P> {
 
     /// Steps with a synchronous disk. Passes every record and its LSN to `write_record`, reports the
     /// records durable to the protocol, and repeats until a step writes no record.
-    #[doc(alias = "step_until_durable")]
     pub fn settle(
         &mut self,
         protocol: &mut P,

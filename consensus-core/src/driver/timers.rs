@@ -144,14 +144,12 @@ impl<T: Copy + Ord> Timers<T> {
 
     /// The earliest deadline.
     #[must_use]
-    #[doc(alias = "next_deadline")]
     pub fn next(&self) -> Option<Time> {
         self.queue.next()
     }
 
     /// Removes and returns the earliest timer that has expired by `now`. Ties are broken by timer
     /// name.
-    #[doc(alias = "pop_expired")]
     pub fn pop(&mut self, now: Time) -> Option<T> {
         self.queue.pop(now)
     }

@@ -134,7 +134,6 @@ impl FaultKind {
     ///
     /// # Errors
     /// If a word is not in [`FaultKind::ALL`].
-    #[doc(alias = "parse_list")]
     pub fn list(text: &str) -> Result<Vec<Self>, FaultError> {
         text.split(',').map(|word| word.trim().parse()).collect()
     }
@@ -193,7 +192,6 @@ pub struct Rate(pub u32);
 
 /// The part of a log to corrupt.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[doc(alias = "LogRegion")]
 pub enum Part {
     /// The header of the first segment.
     Head,
@@ -245,7 +243,6 @@ pub enum Fault {
     /// The clock gains `by` per second of real time, or loses it if `behind`.
     Skew {
         target: Target,
-        #[doc(alias = "drift_per_second")]
         by: Duration,
         behind: bool,
     },
@@ -289,7 +286,6 @@ pub struct FaultSpec {
     /// When the fault starts.
     pub when: When,
     /// How long the fault lasts. `None` means indefinitely.
-    #[doc(alias = "duration")]
     pub lasting: Option<Duration>,
 }
 
@@ -314,7 +310,6 @@ pub enum FaultError {
         /// The fault kind.
         kind: FaultKind,
         /// An example of valid arguments.
-        #[doc(alias = "example")]
         shape: &'static str,
     },
     /// An invalid duration.

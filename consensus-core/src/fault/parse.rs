@@ -150,7 +150,6 @@ fn parse_skew(text: &str) -> Option<Result<Fault, FaultError>> {
 ///
 /// # Errors
 /// If the text has none of these forms.
-#[doc(alias = "parse_duration")]
 #[doc(hidden)]
 pub fn duration(text: &str) -> Result<Duration, FaultError> {
     let text = text.trim();
@@ -165,7 +164,6 @@ pub fn duration(text: &str) -> Result<Duration, FaultError> {
 ///
 /// # Errors
 /// If the text has neither form, or exceeds 100%.
-#[doc(alias = "parse_rate")]
 #[doc(hidden)]
 pub fn rate(text: &str) -> Result<Rate, FaultError> {
     let parsed_millionths = match text.strip_suffix('%') {

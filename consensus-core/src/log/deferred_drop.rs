@@ -14,7 +14,6 @@ const BATCHES_BEFORE_IDLE: u8 = 2;
 /// Instead, one run is freed for each appended run, which reuses the memory immediately. While
 /// nothing is appended, a few runs are freed per batch.
 #[derive(Clone, Debug)]
-#[doc(alias = "DeferredDropQueue")]
 pub struct Spent<R> {
     runs: VecDeque<R>,
     /// Number of batches since the last append.
@@ -39,7 +38,6 @@ impl<R> Spent<R> {
     ///
     /// Sums either the removed or the remaining runs, whichever are fewer. They were written long
     /// ago, and a cache miss on each costs more than appending it did.
-    #[doc(alias = "take_oldest")]
     pub fn take(
         &mut self,
         runs: &mut VecDeque<R>,
@@ -63,7 +61,6 @@ impl<R> Spent<R> {
 
     /// Frees one run. Call when a run is appended to the log.
     #[inline]
-    #[doc(alias = "free_one")]
     pub fn make_way(&mut self) {
         self.batches_since_append = 0;
         self.runs.pop_front();

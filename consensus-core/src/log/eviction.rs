@@ -86,7 +86,6 @@ impl Default for Eviction {
 
 /// A request to read records from the WAL, and the entries found in them so far.
 #[derive(Clone, Debug)]
-#[doc(alias = "ReadBackRequest")]
 pub struct ReadBack {
     records: RangeInclusive<Lsn>,
     entries: RangeInclusive<Index>,
@@ -159,7 +158,6 @@ impl Eviction {
     /// The next read that the protocol is waiting for. Call this after a batch.
     #[inline]
     #[must_use]
-    #[doc(alias = "next_read_back")]
     pub fn wanted(&self) -> Option<ReadBack> {
         let mut requests = self.read_requests.iter();
         let (placeholder, _) = requests.find(|(_, requester)| self.may_serve(*requester))?;
@@ -229,14 +227,12 @@ impl Eviction {
     /// Whether any entry from `index` on may be evicted.
     #[inline]
     #[must_use]
-    #[doc(alias = "may_be_evicted_from")]
     pub const fn reaches(&self, index: Index) -> bool {
         self.placeholder_count > 0 && index.0 <= self.last_evicted.0
     }
 
     /// Notes that `run` has entered the log.
     #[inline]
-    #[doc(alias = "on_run_added")]
     pub fn added(&mut self, run: &Run) {
         if run.is_evicted() {
             self.placeholder_count += 1;
@@ -249,7 +245,6 @@ impl Eviction {
 
     /// Notes that `run` has left the log.
     #[inline]
-    #[doc(alias = "on_run_removed")]
     pub fn removed(&mut self, run: &Run) {
         if run.is_evicted() {
             self.placeholder_count -= 1;
@@ -277,7 +272,6 @@ impl Eviction {
     /// only entries up to `last_evictable_index` in records up to `durable_lsn`. `payload_bytes` is the payload size
     /// of `runs`, placeholders included.
     #[inline]
-    #[doc(alias = "enforce_memory_limit")]
     pub fn enforce<T: Evictable>(
         &mut self,
         runs: &mut VecDeque<T>,

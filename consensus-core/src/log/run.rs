@@ -27,14 +27,12 @@ pub enum EntryKind {
 
 /// The position and kind of a run's entries, fixed once the leader has appended them.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-#[doc(alias = "LogPosition")]
 pub struct Place {
     /// Index of the first entry.
     pub first: Index,
     /// The term or ballot in which the entries were appended.
     pub epoch: Epoch,
     /// The epoch of the entry before the first [Ongaro14 §3.5].
-    #[doc(alias = "previous_epoch")]
     pub previous: Epoch,
     /// The kind of the entries.
     pub kind: EntryKind,
@@ -93,7 +91,6 @@ impl Commands {
 
     /// Creates an empty list with capacity for `capacity_bytes` of payload.
     #[must_use]
-    #[doc(alias = "with_capacity")]
     pub fn with_room(capacity_bytes: usize) -> Self {
         Self { payloads: Vec::with_capacity(capacity_bytes), end_offsets: EndOffsets::None }
     }
@@ -190,7 +187,6 @@ impl Commands {
     /// If there are no commands.
     #[inline]
     #[must_use]
-    #[doc(alias = "into_run")]
     pub fn place(mut self, run_position: Place) -> Run {
         assert!(!self.is_empty(), "a run has at least one entry");
         if self.payloads.capacity() / 4 * 3 > self.payloads.len() + 64 {
@@ -343,7 +339,6 @@ impl Run {
     /// The index of the first entry.
     #[inline]
     #[must_use]
-    #[doc(alias = "first_index")]
     pub fn first(&self) -> Index {
         Index(self.shared.position.first.0 + u64::from(self.skipped_count))
     }
@@ -351,7 +346,6 @@ impl Run {
     /// The index of the last entry.
     #[inline]
     #[must_use]
-    #[doc(alias = "last_index")]
     pub fn last(&self) -> Index {
         Index(self.shared.position.first.0 + u64::from(self.skipped_count + self.count) - 1)
     }
@@ -366,7 +360,6 @@ impl Run {
     /// The epoch of the entry before the first.
     #[inline]
     #[must_use]
-    #[doc(alias = "previous_epoch")]
     pub fn previous(&self) -> Epoch {
         if self.skipped_count > 0 {
             self.shared.position.epoch
@@ -430,7 +423,6 @@ impl Run {
     /// none.
     #[inline]
     #[must_use]
-    #[doc(alias = "slice")]
     pub fn cut(&self, range: Range<Index>) -> Option<Self> {
         let first_index = self.first().max(range.start);
         let end_index = self.last().next().min(range.end);
@@ -448,7 +440,6 @@ impl Run {
 impl Run {
     /// The longest prefix with at most `bytes_max` of payload, but at least one entry.
     #[must_use]
-    #[doc(alias = "prefix")]
     pub fn beginning(&self, bytes_max: usize) -> Self {
         if self.payload_bytes() <= bytes_max {
             return self.clone();

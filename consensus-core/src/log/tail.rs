@@ -69,7 +69,6 @@ impl Default for Tail {
 impl Tail {
     /// Creates an empty log that continues after the entry at `base`, which has the given `epoch`.
     #[must_use]
-    #[doc(alias = "starting_after")]
     pub const fn after(base: Index, epoch: Epoch) -> Self {
         Self {
             runs: VecDeque::new(),
@@ -92,7 +91,6 @@ impl Tail {
     /// The index of the last compacted entry, which a snapshot covers, or zero.
     #[inline]
     #[must_use]
-    #[doc(alias = "compacted_index")]
     pub const fn base(&self) -> Index {
         self.base
     }
@@ -100,7 +98,6 @@ impl Tail {
     /// The index of the last entry.
     #[inline]
     #[must_use]
-    #[doc(alias = "last_index")]
     pub const fn last(&self) -> Index {
         self.last
     }
@@ -142,7 +139,6 @@ impl Tail {
     /// The position of the next run that is appended in `epoch`.
     #[inline]
     #[must_use]
-    #[doc(alias = "next_position")]
     pub fn next_place(&self, epoch: Epoch) -> Place {
         Place { first: self.last.next(), epoch, previous: self.last_epoch, ..Place::default() }
     }
@@ -304,7 +300,6 @@ impl Tail {
     /// Calls `f` for each run that overlaps `from..=to`, trimmed to that range. An evicted run has
     /// no payloads.
     #[inline]
-    #[doc(alias = "for_each_run")]
     pub fn each(&self, from: Index, to: Index, mut f: impl FnMut(&Run)) {
         if let Some(last_run) = self.runs.back()
             && last_run.first() == from
@@ -332,7 +327,6 @@ impl Tail {
     /// epoch are merged, so that a follower catches up in few messages.
     #[inline]
     #[must_use]
-    #[doc(alias = "entries_from")]
     pub fn gather(&self, from: Index, bytes_max: usize) -> Option<Run> {
         if let Some(last_run) = self.runs.back()
             && last_run.first() == from
@@ -392,7 +386,6 @@ impl Tail {
     /// Given an entry of another log, this is the last position at which the two logs can match.
     /// Returns the base if there is no such entry after it.
     #[must_use]
-    #[doc(alias = "find_conflict_by_epoch")]
     pub fn latest_at_most(&self, index: Index, epoch: Epoch) -> (Index, Epoch) {
         if index >= self.last && self.last_epoch <= epoch {
             return (self.last, self.last_epoch);

@@ -9,7 +9,6 @@ use alloc::string::String;
 use bytes::Bytes;
 
 /// The modelled transaction, which is the first that node 1 begins.
-#[doc(alias = "TRANSACTION")]
 pub const T: Transaction = Transaction { coordinator: NodeId(1), boot: Boot(1), sequence: 1 };
 
 /// Node 1 begins a transaction over `nodes`.
@@ -22,7 +21,6 @@ pub fn begin(token: u64, nodes: &[u16]) -> (NodeId, Request) {
 
 /// The resource of `node` votes yes.
 #[must_use]
-#[doc(alias = "yes_vote")]
 pub fn yes(node: u16) -> (NodeId, Request) {
     let (transaction, vote) = (T, Vote::Yes { redo: Bytes::new() });
     (NodeId(node), Request::Vote { transaction, vote })
@@ -30,7 +28,6 @@ pub fn yes(node: u16) -> (NodeId, Request) {
 
 /// The resource of `node` votes no.
 #[must_use]
-#[doc(alias = "no_vote")]
 pub fn no(node: u16) -> (NodeId, Request) {
     let (transaction, reason) = (T, Bytes::new());
     let vote = Vote::No { reason };
@@ -39,7 +36,6 @@ pub fn no(node: u16) -> (NodeId, Request) {
 
 /// The resource of `node` has applied the outcome and stores it itself.
 #[must_use]
-#[doc(alias = "done_request")]
 pub fn done(node: u16) -> (NodeId, Request) {
     let (transaction, kept) = (T, Kept::Resource);
     (NodeId(node), Request::Done { transaction, kept })

@@ -70,7 +70,6 @@ const MESSAGES_PER_TIMER_MAX: usize = 200;
 impl<A: Checkable> World<A> {
     /// `before_start` is called with the protocol of every node before each of its starts.
     #[must_use]
-    #[doc(alias = "before_each_start")]
     pub fn prepare(mut self, before_start: fn(&mut A)) -> Self {
         (self.before_start, self.step_cache) = (before_start, StepCache::default());
         self
@@ -87,7 +86,6 @@ impl<A: Checkable> World<A> {
     /// Lets any node's host report any other node as unreachable at any time, truthfully or not. At
     /// most `reports_max` reports that change the state are made in total.
     #[must_use]
-    #[doc(alias = "with_unreachable_reports")]
     pub fn reports(mut self, reports_max: u8) -> Self {
         self.unreachable_reports_max = reports_max;
         self
@@ -101,7 +99,6 @@ impl<A: Checkable> World<A> {
     /// before and after the failed node's last messages arrive. Timers then expire in turn, and
     /// after each one all messages are delivered and all disks sync.
     #[must_use]
-    #[doc(alias = "recovers_after_leader_loss")]
     pub fn after_loss(
         mut self,
         name: &'static str,

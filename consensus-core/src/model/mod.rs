@@ -81,23 +81,17 @@ impl<A> Checkable for A where
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Bounds {
     /// Total crashes.
-    #[doc(alias = "crashes_max")]
     pub crashes: u8,
     /// Total timer expirations.
-    #[doc(alias = "timers")]
     pub alarms: u8,
     /// Total requests to rewrite a log.
-    #[doc(alias = "reclaims_max")]
     pub reclaims: u8,
     /// Maximum messages in flight. States with more are pruned.
-    #[doc(alias = "messages_in_flight_max")]
     pub messages: usize,
     /// Total duplicate deliveries.
-    #[doc(alias = "duplicate_deliveries_max")]
     pub repeats: u8,
     /// Maximum transitions, including those to known states. An exploration that hits this limit is
     /// not [`exhausted`](Exploration::exhausted).
-    #[doc(alias = "transitions_max")]
     pub transitions: usize,
 }
 
@@ -169,7 +163,6 @@ impl<A: Checkable> World<A> {
     /// # Panics
     /// With more than 32 requests.
     #[must_use]
-    #[doc(alias = "with_request")]
     pub fn ask(mut self, node: NodeId, request: A::Request) -> Self {
         self.requests.push((node, request));
         assert!(self.requests.len() <= 32, "at most 32 requests are tracked");
@@ -203,7 +196,6 @@ impl<A: Checkable> World<A> {
     /// Keeps only the events that satisfy `is_recorded`, and shows only those to the invariants.
     /// Keeping fewer events yields fewer states.
     #[must_use]
-    #[doc(alias = "record_events")]
     pub fn remember(mut self, is_recorded: fn(&A::Event) -> bool) -> Self {
         (self.is_recorded, self.step_cache) = (is_recorded, memo::StepCache::default());
         self
@@ -211,7 +203,6 @@ impl<A: Checkable> World<A> {
 
     /// Prunes states that do not satisfy `state_filter`.
     #[must_use]
-    #[doc(alias = "with_state_filter")]
     pub fn within(
         mut self,
         state_filter: impl Fn(&State<A>) -> bool + Send + Sync + 'static,
@@ -377,18 +368,14 @@ fn properties<A: Checkable, M: WorldModel<A>>(model: &M) -> Vec<Property<M>> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Exploration {
     /// Distinct states visited.
-    #[doc(alias = "state_count")]
     pub states: usize,
     /// Transitions taken, including those to known states.
-    #[doc(alias = "transition_count")]
     pub transitions: usize,
     /// The maximum depth reached.
     pub depth: usize,
     /// Whether every state within the bounds was visited without a violation.
-    #[doc(alias = "is_exhaustive")]
     pub exhausted: bool,
     /// Names given to [`World::sometimes`] that no state satisfied.
-    #[doc(alias = "unreached_properties")]
     pub unreached: Vec<&'static str>,
     /// A path to a violation, from which no step can be removed.
     pub counterexample: Option<Counterexample>,

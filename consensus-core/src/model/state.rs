@@ -207,7 +207,6 @@ impl<A: Checkable> State<A> {
     }
 
     /// The events reported to each node's application, without duplicates.
-    #[doc(alias = "events")]
     pub fn told(&self) -> impl Iterator<Item = (NodeId, &A::Event)> + '_ {
         self.events.iter().map(|event| (event.0, &event.1))
     }

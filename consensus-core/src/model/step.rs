@@ -21,7 +21,6 @@ pub enum Action<A: Checkable> {
     /// A message arrives and also stays in flight.
     Repeat(Arc<Envelope<A::Message>>),
     /// The application at a node makes a request.
-    #[doc(alias = "Request")]
     Ask(NodeId, A::Request),
     /// All of a node's writes become durable.
     Sync(NodeId),
@@ -30,16 +29,13 @@ pub enum Action<A: Checkable> {
         /// The node.
         node: NodeId,
         /// How many unsynced records survive.
-        #[doc(alias = "surviving_record_count")]
         kept: usize,
         /// How many unsynced records there were.
-        #[doc(alias = "unsynced_record_count")]
         of: usize,
     },
     /// A node that is down restarts. Only under [`World::synchronous`].
     Start(NodeId),
     /// A timer expires.
-    #[doc(alias = "FireTimer")]
     Fire(NodeId, A::Timer),
     /// A node is asked to rewrite all its records.
     Reclaim(NodeId),

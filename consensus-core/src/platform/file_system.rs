@@ -113,7 +113,6 @@ pub trait FileSystem: Send + Sync + 'static {
     ///
     /// # Errors
     /// Any I/O error.
-    #[doc(alias = "capacity_bytes")]
     fn capacity(&self, dir: &Path) -> io::Result<Option<u64>> {
         let _ = dir;
         Ok(None)
@@ -123,7 +122,6 @@ pub trait FileSystem: Send + Sync + 'static {
     ///
     /// # Errors
     /// Any I/O error.
-    #[doc(alias = "free_bytes")]
     fn free(&self, dir: &Path) -> io::Result<Option<u64>> {
         let _ = dir;
         Ok(None)

@@ -25,7 +25,6 @@ use std::{
 };
 
 /// One process of a simulation.
-#[doc(alias = "SimulatedProcess")]
 #[doc(hidden)]
 pub trait Simulated: Any + Send + Sync + core::fmt::Debug {
     /// The monotonic clock, for code that does not depend on tokio.
@@ -33,7 +32,6 @@ pub trait Simulated: Any + Send + Sync + core::fmt::Debug {
     /// The wall clock, which may jump.
     fn wall_clock(&self) -> SystemTime;
     /// The total time for which the machine has been suspended.
-    #[doc(alias = "suspended_duration")]
     fn suspended(&self) -> Duration;
     /// Fills `bytes` from the seed.
     fn fill_random(&self, bytes: &mut [u8]);
@@ -84,7 +82,6 @@ pub fn enter<T>(process: Arc<dyn Simulated>, job: impl FnOnce() -> T) -> T {
 /// The simulated process that this thread is running, if any.
 #[inline]
 #[must_use]
-#[doc(alias = "simulated_process")]
 #[doc(hidden)]
 pub fn simulated() -> Option<Arc<dyn Simulated>> {
     #[cfg(feature = "simulated-platform")]
@@ -104,7 +101,6 @@ pub fn wall_clock() -> SystemTime {
 /// The file system that a node uses unless its settings name another. Feature `wal`.
 #[cfg(feature = "wal")]
 #[must_use]
-#[doc(alias = "file_system")]
 pub fn files() -> Arc<dyn FileSystem> {
     simulated().map_or_else(|| Arc::new(RealFileSystem) as _, |process| process.files())
 }

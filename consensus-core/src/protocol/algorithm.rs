@@ -40,12 +40,10 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     const CONTRACT: Contract;
     /// Properties that may be violated under faults [`outside`](Self::outside) its fault model.
     /// Harnesses report that as expected, and as a violation under any other faults.
-    #[doc(alias = "EXPECTED_VIOLATIONS")]
     const EXPECTED: &'static [&'static str] = &[];
     /// Whether its group can readmit a node that has lost its disk. That node is then
     /// [configured](Self::config) with the other initial members. Default: true for a replicated
     /// log.
-    #[doc(alias = "SUPPORTS_READMISSION")]
     const READMITS: bool = matches!(Self::CONTRACT, Contract::ReplicatedLog);
     /// Whether the protocol implements [`set_own_disk`](Self::set_own_disk) and
     /// [`rosters`](Self::rosters). Default: no; drivers then use the membership that the service
@@ -97,13 +95,11 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
 
     /// Random options for one simulator seed, which make rare paths common (tiny batches, thrifty
     /// quorums, needless back-off). `rng` draws uniformly from a range.
-    #[doc(alias = "random_options")]
     fn draw(members: &Members, rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Self::Options;
 
     /// The options of one node in a simulation with an operator. They differ from `cluster_options` in
     /// settings that need not be equal on all nodes, and leave membership changes to the operator.
     /// Default: the options of the cluster.
-    #[doc(alias = "random_node_options")]
     fn draw_for_node(
         cluster_options: &Self::Options,
         rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64,
@@ -128,7 +124,6 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     ///
     /// For [`Contract::AtomicCommit`] the simulator requires all members, because its default
     /// workload of transfers involves every node.
-    #[doc(alias = "required_member_count")]
     fn needed(options: &Self::Options, members: &Members) -> usize {
         let _ = options;
         majority(members.count())
@@ -136,7 +131,6 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
 
     /// Faults outside the protocol's fault model under these options. They are injected only when
     /// requested by name.
-    #[doc(alias = "faults_outside_model")]
     fn outside(options: &Self::Options) -> &'static [FaultKind] {
         let _ = options;
         &[]
@@ -220,7 +214,6 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     ///
     /// # Errors
     /// The same as [`recover`](Protocol::recover).
-    #[doc(alias = "recover_with_memory_limit")]
     fn recover_within(
         config: Self::Config,
         boot: Boot,
@@ -255,7 +248,6 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
 
     /// The index of the current membership entry. `None` while the initial membership is in effect,
     /// and for contracts without membership changes.
-    #[doc(alias = "membership_index")]
     fn membership(&self) -> Option<Index> {
         None
     }
@@ -286,7 +278,6 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
 
     /// The records that bootstrap a node with `history` instead of an empty log. All initial
     /// members must write the same ones. `None` for contracts without a log.
-    #[doc(alias = "bootstrap_records")]
     fn founded_on(history: &History) -> Option<Vec<Self::Record>> {
         let _ = history;
         None
@@ -294,14 +285,12 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
 
     /// Converts any protocol's epoch into one of this protocol that is at least as high, so that a
     /// group can be bootstrapped from another protocol's state.
-    #[doc(alias = "convert_epoch")]
     fn own_epoch(epoch: Epoch) -> Epoch {
         epoch
     }
 
     /// How long a fault from [`outside`](Self::outside) must last to do harm under these options;
     /// zero if any duration does. Simulations that inject such faults make them last longer.
-    #[doc(alias = "harmful_fault_duration_min")]
     fn harmful_after(options: &Self::Options) -> Duration {
         let _ = options;
         Duration::ZERO
@@ -322,7 +311,6 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     /// Whether the driver scales this timer with the round trip. Default true. Return false for an
     /// interval that other nodes rely on, such as a leader's heartbeat, which then grows only while
     /// hundreds of a host's groups are [awake](Self::is_awake).
-    #[doc(alias = "is_timer_scaled")]
     fn is_stretched(timer: Self::Timer) -> bool {
         let _ = timer;
         true
@@ -332,7 +320,6 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     /// completing a quorum with its own vote. If not, the driver may defer the report until the
     /// next input, so return false only if another input is certain. The driver tracks held
     /// messages and events itself. Default: true. Must be cheap.
-    #[doc(alias = "needs_durability_report")]
     fn needs_disk(&self) -> bool {
         true
     }
@@ -368,7 +355,6 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     }
 
     /// The state of its log, if any, for operators. Must be cheap, and never wait for the disk.
-    #[doc(alias = "log_status")]
     fn view(&self) -> Option<LogView> {
         None
     }
@@ -389,7 +375,6 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
 
     /// Its unresolved transactions, for operators; `None` for contracts without transactions. Must
     /// be cheap, and never wait for the disk.
-    #[doc(alias = "unresolved_transactions")]
     fn unresolved(&self) -> Option<Unresolved> {
         None
     }
@@ -471,7 +456,6 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     /// Adapts `options` to a transport whose messages have at most `message_bytes`. The default
     /// changes nothing.
     #[must_use]
-    #[doc(alias = "with_message_limit")]
     fn within(options: Self::Options, message_bytes: usize) -> Self::Options {
         let _ = message_bytes;
         options

@@ -34,14 +34,12 @@ impl Backoff {
 
     /// Records a response in this round. The wait shrinks by only one round, because the next
     /// response may be just as slow.
-    #[doc(alias = "record_response")]
     pub fn answered(&mut self) {
         self.wait_rounds = self.min_rounds.max(self.wait_rounds - 1);
         self.remaining_rounds = self.wait_rounds;
     }
 
     /// Records a round without a response. Returns whether another attempt is due.
-    #[doc(alias = "record_round_without_response")]
     pub fn is_due(&mut self) -> bool {
         self.remaining_rounds -= 1;
         if self.remaining_rounds > 0 {

@@ -7,7 +7,6 @@ use core::{fmt, hash, ops::RangeInclusive, time::Duration};
 /// The reasons for which a message or event may skip the wait for the disk. The list is exhaustive,
 /// and traces print the reason.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[doc(alias = "EarlySendReason")]
 pub enum Early {
     /// A request made under a term, ballot or transaction ID that is already durable on this node,
     /// in the record with the given LSN. The call asserts that this record is durable. The rest of
@@ -161,7 +160,6 @@ impl<P: Protocol> Effects<P> {
     /// The highest durable LSN as of this batch.
     #[inline]
     #[must_use]
-    #[doc(alias = "durable_lsn")]
     pub const fn durable(&self) -> Lsn {
         self.durable_lsn
     }
@@ -169,7 +167,6 @@ impl<P: Protocol> Effects<P> {
     /// The LSN of the newest record, forced or lazy.
     #[inline]
     #[must_use]
-    #[doc(alias = "last_lsn")]
     pub const fn last(&self) -> Lsn {
         self.last_lsn
     }

@@ -75,7 +75,6 @@ pub trait Protocol: Sized {
     ///    started the group.
     /// 3. Repeat that input once, T later. A message that the lost node sent earlier may arrive
     ///    late and make this node quiesce again.
-    #[doc(alias = "enable_quiescence")]
     fn may_rest(&mut self, idle_heartbeats: u8) {
         let _ = idle_heartbeats;
     }
@@ -242,28 +241,24 @@ pub trait Invariants<P: Protocol>: Clone {
     ///
     /// # Errors
     /// The violated property.
-    #[doc(alias = "on_record_durable")]
     fn durable(&mut self, node: NodeId, record: &P::Record) -> Result<(), Violation>;
 
     /// Observes that `node` has sent `message`.
     ///
     /// # Errors
     /// The violated property.
-    #[doc(alias = "on_message_sent")]
     fn sent(&mut self, node: NodeId, message: &P::Message) -> Result<(), Violation>;
 
     /// Observes that the application on `node` has received `event`.
     ///
     /// # Errors
     /// The violated property.
-    #[doc(alias = "on_event")]
     fn told(&mut self, node: NodeId, event: &P::Event) -> Result<(), Violation>;
 
     /// Observes the `state` of `node` after a step. Also called once after recovery.
     ///
     /// # Errors
     /// The violated property.
-    #[doc(alias = "on_step")]
     fn stepped(&mut self, node: NodeId, state: &P) -> Result<(), Violation>;
 
     /// Observes that `node` was readmitted to its group with an empty disk. The default does
@@ -274,6 +269,5 @@ pub trait Invariants<P: Protocol>: Clone {
 
     /// How many times each of [`Self::PROPERTIES`] has been checked, in the same order, so that a
     /// report can show that a check really ran.
-    #[doc(alias = "check_counts")]
     fn judged(&self) -> &[u64];
 }

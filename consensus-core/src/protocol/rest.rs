@@ -20,14 +20,12 @@ const ACCEPTANCE_FLAG: u64 = 1 << 62;
 
 /// Sets the flag with which a heartbeat offers to quiesce.
 #[must_use]
-#[doc(alias = "with_offer_flag")]
 pub const fn offer(round: u64) -> u64 {
     round | OFFER_FLAG
 }
 
 /// Sets the flag with which a response accepts the offer.
 #[must_use]
-#[doc(alias = "with_acceptance_flag")]
 pub const fn acceptance(round: u64) -> u64 {
     round | ACCEPTANCE_FLAG
 }
@@ -46,7 +44,6 @@ pub const fn is_acceptance(round: u64) -> bool {
 
 /// The round number without the flags.
 #[must_use]
-#[doc(alias = "round_number")]
 pub const fn number(round: u64) -> u64 {
     round & !(OFFER_FLAG | ACCEPTANCE_FLAG)
 }
@@ -70,7 +67,6 @@ pub const fn wakes(request: &Request) -> bool {
 
 /// How long a quiesced follower waits before it asks its leader for a heartbeat, in case an
 /// unreachability report from its driver was lost.
-#[doc(alias = "LEADER_CHECK_INTERVAL")]
 pub const CHECK: RangeInclusive<Duration> = Duration::from_secs(60)..=Duration::from_secs(120);
 
 /// A leader's progress towards quiescence.
@@ -88,7 +84,6 @@ pub const CHECK: RangeInclusive<Duration> = Duration::from_secs(60)..=Duration::
 /// assert!(!rest.counts(8));
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-#[doc(alias = "LeaderQuiescence")]
 pub struct LeaderRest {
     /// Number of consecutive heartbeats without a request.
     idle_heartbeats: u8,
@@ -104,14 +99,12 @@ pub struct LeaderRest {
 impl LeaderRest {
     /// Whether the leader is quiesced.
     #[must_use]
-    #[doc(alias = "is_quiescent")]
     pub const fn is_resting(&self) -> bool {
         self.is_quiescent
     }
 
     /// Call when a heartbeat is due. Returns whether the heartbeat should offer to quiesce: the
     /// group `is_idle` now and was idle at the previous `idle_heartbeats_min` heartbeats.
-    #[doc(alias = "should_offer")]
     pub const fn offers(&mut self, is_idle: bool, idle_heartbeats_min: u8) -> bool {
         if !is_idle {
             self.busy();
@@ -125,7 +118,6 @@ impl LeaderRest {
     }
 
     /// Records that the heartbeat of `round` is sent, and whether it is an offer.
-    #[doc(alias = "record_heartbeat")]
     pub const fn heartbeat(&mut self, round: u64, has_offer: bool) {
         self.last_was_offer = has_offer;
         if !has_offer {
@@ -138,7 +130,6 @@ impl LeaderRest {
     /// Whether an acceptance of the heartbeat of `round` is still valid. If anything else has been
     /// sent since, the follower may have woken up.
     #[must_use]
-    #[doc(alias = "is_acceptance_valid")]
     pub const fn counts(&self, round: u64) -> bool {
         self.first_offer_round > 0 && round >= self.first_offer_round
     }
@@ -146,32 +137,27 @@ impl LeaderRest {
     /// Whether followers may be quiesced. Only a heartbeat without an offer, or the messages for a
     /// new entry, wake them.
     #[must_use]
-    #[doc(alias = "followers_may_be_quiescent")]
     pub const fn may_followers_rest(&self) -> bool {
         self.last_was_offer
     }
 
     /// Records that the leader has a request, which restarts the idle count.
-    #[doc(alias = "record_request")]
     pub const fn busy(&mut self) {
         self.idle_heartbeats = 0;
         self.first_offer_round = 0;
     }
 
     /// Records that a follower has woken up, which invalidates earlier acceptances.
-    #[doc(alias = "invalidate_acceptances")]
     pub const fn interrupt(&mut self) {
         self.first_offer_round = 0;
     }
 
     /// Quiesces the leader. Call once every member that is not away has accepted.
-    #[doc(alias = "quiesce")]
     pub const fn begin(&mut self) {
         self.is_quiescent = true;
     }
 
     /// Wakes the leader. Returns whether it was quiesced.
-    #[doc(alias = "wake")]
     pub const fn end(&mut self) -> bool {
         if self.is_quiescent {
             self.first_offer_round = 0;

@@ -58,14 +58,12 @@ impl Timeouts {
     /// The timeouts allow `round_trip_max` for these two writes. A driver with a slower disk adds
     /// the excess to the measured round trip.
     #[must_use]
-    #[doc(alias = "with_disk_waits")]
     pub const fn behind_disks(self) -> Self {
         Self { wait_for_disks: true, ..self }
     }
 
     /// Allows the driver to stretch the timeouts if they `are_defaults`.
     #[must_use]
-    #[doc(alias = "scaled_if")]
     pub const fn stretched_when(self, are_defaults: bool) -> Self {
         Self { are_scalable: are_defaults, ..self }
     }
@@ -97,7 +95,6 @@ impl Timeouts {
 
     /// Whether the driver stretches the timeouts on slower links.
     #[must_use]
-    #[doc(alias = "are_scalable")]
     pub const fn are_stretched(&self) -> bool {
         self.are_scalable
     }
@@ -110,7 +107,6 @@ impl Timeouts {
 
     /// The factor by which all delays are multiplied for the given round trip. At least 1.
     #[must_use]
-    #[doc(alias = "scale_factor")]
     pub fn stretch(&self, round_trip: Duration) -> f64 {
         if !self.are_scalable || self.round_trip_max.is_zero() {
             return 1.0;
@@ -120,7 +116,6 @@ impl Timeouts {
 
     /// The value that the option would need for the given round trip.
     #[must_use]
-    #[doc(alias = "required_value")]
     pub fn needed(&self, round_trip: Duration) -> Duration {
         let scalable_timeouts = self.stretched_when(true);
         self.value.mul_f64(scalable_timeouts.stretch(round_trip))
@@ -129,7 +124,6 @@ impl Timeouts {
     /// Combines two sets of timeouts that share a driver. The one that tolerates the shorter round
     /// trip determines the limit.
     #[must_use]
-    #[doc(alias = "combine")]
     pub fn and(self, other: Self) -> Self {
         let are_scalable = self.are_scalable && other.are_scalable;
         let wait_for_disks = self.wait_for_disks || other.wait_for_disks;

@@ -29,7 +29,6 @@ impl<T> Unsynced<T> {
 
     /// Advances the durable LSN to `durable_lsn` and yields, in order, the facts that have become true.
     #[inline]
-    #[doc(alias = "take_durable")]
     pub fn settle(&mut self, durable_lsn: Lsn) -> impl Iterator<Item = T> + '_ {
         self.durable_lsn = durable_lsn;
         core::iter::from_fn(move || {
@@ -41,7 +40,6 @@ impl<T> Unsynced<T> {
     /// Like [`settle`](Self::settle), but returns only the newest fact that has become true. For
     /// facts that supersede each other.
     #[inline]
-    #[doc(alias = "take_newest_durable")]
     pub fn settle_newest(&mut self, durable_lsn: Lsn) -> Option<T> {
         self.settle(durable_lsn).last()
     }
@@ -80,7 +78,6 @@ impl<T: Hash> Hash for Unsynced<T> {
 /// Tracks whether the record that stores an authority (a term or a ballot) is durable. Equality and
 /// hashing use only the record's distance from the durable LSN, so all durable values are equal.
 #[derive(Clone, Copy, Debug)]
-#[doc(alias = "AuthorityDurability")]
 pub struct Since {
     lsn: Lsn,
     records_until_durable: u64,
@@ -95,7 +92,6 @@ impl Since {
 
     /// Reports that all records up to `durable_lsn` are durable.
     #[inline]
-    #[doc(alias = "on_durable")]
     pub const fn settle(&mut self, durable_lsn: Lsn) {
         self.records_until_durable = self.lsn.beyond(durable_lsn);
     }

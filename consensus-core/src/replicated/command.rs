@@ -21,10 +21,8 @@ pub enum Command {
     /// `previous` is the last record that took effect.
     Write {
         /// The incarnation that wrote the record.
-        #[doc(alias = "incarnation")]
         run: Boot,
         /// The preceding record. A log with a gap would not be a valid state.
-        #[doc(alias = "previous_lsn")]
         previous: Lsn,
         /// The record's LSN.
         lsn: Lsn,
@@ -35,10 +33,8 @@ pub enum Command {
     /// incarnation.
     Release {
         /// The incarnation that releases the records.
-        #[doc(alias = "incarnation")]
         run: Boot,
         /// The oldest record to keep.
-        #[doc(alias = "before_lsn")]
         before: Lsn,
     },
 }

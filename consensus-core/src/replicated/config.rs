@@ -14,38 +14,31 @@ pub struct Options<H: Hosting> {
     /// The group's options. Those of its service, such as `snapshot_bytes`, and its
     /// limit on uncommitted bytes have no effect; a node logs a warning if they are set.
     /// [`compact_every`](Self::compact_every) sets the snapshot interval.
-    #[doc(alias = "group_options")]
     pub group: <H::Group as Algorithm>::Options,
     /// The outer protocol's options. They do not select the coordinator, which is always
     /// [`HOSTED`].
-    #[doc(alias = "outer_options")]
     pub outer: <H::Outer as Algorithm>::Options,
     /// How many machines hold replicas of the group, counting from the last; at least 1. The
     /// default, `None`, means all. A machine without a replica runs only its own node of the outer
     /// protocol.
-    #[doc(alias = "replica_count")]
     pub replicas: Option<usize>,
     /// How many records of the hosted node a replica keeps before the host is asked to reclaim; at
     /// least 1. Default: 16,384.
-    #[doc(alias = "reclaim_interval_records")]
     pub reclaim_every: usize,
     /// How many entries of the group's log a replica applies before it takes a snapshot and drops
     /// them.
     /// At least 1. Default: 16,384. From that value on, a snapshot of 1 MiB or more also waits
     /// until those entries amount to 1.5 times its size.
-    #[doc(alias = "snapshot_interval_entries")]
     pub compact_every: usize,
     /// Maximum snapshot bytes per message; at least 1, and at most an eighth of the transport's
     /// message size limit. Smaller parts are used on a link where one would take more than a second
     /// or two. Default: 1 MiB.
-    #[doc(alias = "snapshot_part_bytes")]
     pub snapshot_part: usize,
     /// A planted bug: a batch that wrote nothing releases its messages and events immediately,
     /// without proof of leadership. A deposed leader then responds from stale state.
     ///
     /// Feature `faults`.
     #[cfg(feature = "faults")]
-    #[doc(alias = "skips_leadership_proof")]
     pub unproven: bool,
 }
 

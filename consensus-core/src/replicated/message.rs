@@ -21,7 +21,6 @@ pub enum Message<G, O> {
     /// From the hosted node to a machine's own node.
     FromHosted {
         /// The sending incarnation.
-        #[doc(alias = "incarnation")]
         run: Boot,
         /// The outer protocol's message.
         message: O,
@@ -33,18 +32,15 @@ pub enum Message<G, O> {
         /// The snapshot's manifest, including the last entry of the group's log that it covers.
         manifest: Box<Manifest>,
         /// The byte offset of this part.
-        #[doc(alias = "offset")]
         at: u64,
         /// The part.
         part: Bytes,
     },
     /// Acknowledges the bytes before `at`, and requests the next part.
-    #[doc(alias = "SnapshotPartRequest")]
     SnapshotWanted {
         /// The snapshot.
         id: SnapshotId,
         /// The number of bytes received.
-        #[doc(alias = "received_bytes")]
         at: u64,
     },
 }

@@ -87,7 +87,6 @@ use crate::{
 use core::fmt;
 
 /// The hosted node's ID in the outer protocol. No machine has this ID.
-#[doc(alias = "HOSTED_NODE_ID")]
 pub const HOSTED: NodeId = NodeId(u16::MAX);
 
 /// Connects a protocol with the group that hosts one of its nodes.
@@ -105,7 +104,6 @@ pub trait Hosting: Clone + fmt::Debug + Send + Sized + 'static {
     type Service: Service<Replicated<Self>>;
 
     /// Returns `options` with [`HOSTED`] as the coordinator.
-    #[doc(alias = "outer_options")]
     fn outer(options: &<Self::Outer as Algorithm>::Options) -> <Self::Outer as Algorithm>::Options;
 
     /// As [`Algorithm::service`]. `options` is the result of [`Self::outer`].
@@ -121,7 +119,6 @@ pub trait Hosting: Clone + fmt::Debug + Send + Sized + 'static {
 
     /// The event that rejects a request for the hosted node on a machine that is not the host.
     /// `hint` is the likely host.
-    #[doc(alias = "rejection_event")]
     fn refusal(
         request: &<Self::Outer as Protocol>::Request,
         hint: Option<NodeId>,
@@ -129,7 +126,6 @@ pub trait Hosting: Clone + fmt::Debug + Send + Sized + 'static {
 
     /// The response to a request that the hosted node cannot execute on any machine, such as one
     /// that needs a local application, which it does not have. Default: `None`.
-    #[doc(alias = "invalid_request_event")]
     fn mistake(
         request: &<Self::Outer as Protocol>::Request,
     ) -> Option<<Self::Outer as Protocol>::Event> {
@@ -140,7 +136,6 @@ pub trait Hosting: Clone + fmt::Debug + Send + Sized + 'static {
     /// The event that tells the service that the hosted node has left this machine and will not
     /// respond to pending requests. `hint` is the likely new host. Default: `None`, so the service
     /// is not told.
-    #[doc(alias = "host_moved_event")]
     fn moved(hint: Option<NodeId>) -> Option<<Self::Outer as Protocol>::Event> {
         let _ = hint;
         None

@@ -65,7 +65,6 @@ pub enum Timer<G, O> {
     /// This incarnation's lazy records are due to be proposed.
     Lazy(Boot),
     /// A leader that failed to become the host retries.
-    #[doc(alias = "RetryClaim")]
     Again,
     /// This machine has not requested the next part of a snapshot in time.
     Snapshot(NodeId),
@@ -80,18 +79,14 @@ pub struct Status<G, O> {
     /// The machine's own node.
     pub own: O,
     /// The latest incarnation of the hosted node in the log.
-    #[doc(alias = "incarnation")]
     pub run: Boot,
     /// The hosted node's status, if it runs here.
     pub hosted: Option<O>,
     /// How many records of the hosted node are kept here.
-    #[doc(alias = "record_count")]
     pub records: usize,
     /// The last entry of the group's log that has been compacted here.
-    #[doc(alias = "compacted_index")]
     pub compacted: Index,
     /// How many snapshots this machine's incarnation has restored, including at startup.
-    #[doc(alias = "restore_count")]
     pub restored: u64,
 }
 

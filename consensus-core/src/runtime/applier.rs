@@ -472,7 +472,6 @@ fn with_remedy(mut reason: String) -> String {
 
 /// Runs slow, blocking work, such as restoring a state from disk. On a multi-threaded runtime, this
 /// thread's other tasks move to other threads in the meantime.
-#[doc(alias = "block_in_place")]
 pub fn set_aside<T>(job: impl FnOnce() -> T) -> T {
     use tokio::runtime::{Handle, RuntimeFlavor};
     let flavor = Handle::try_current().map(|runtime| runtime.runtime_flavor());

@@ -27,7 +27,6 @@ pub struct AwakeGroups(Arc<AtomicUsize>);
 impl AwakeGroups {
     /// The queueing delay that is added to each round trip while `group_count` groups are awake.
     #[must_use]
-    #[doc(alias = "queueing_delay_for")]
     pub fn queue_of(group_count: usize) -> Duration {
         let group_count = u32::try_from(group_count).unwrap_or(u32::MAX);
         (DELAY_PER_GROUP * group_count).min(QUEUEING_DELAY_MAX)

@@ -31,7 +31,6 @@ fn drop_slot_value(slot: &DropSlot) {
 ///
 /// # Panics
 /// Outside a tokio runtime, or in one without timers.
-#[doc(alias = "drop_blocking")]
 #[doc(hidden)]
 pub async fn close_aside<T: Send + 'static>(value: T) -> bool {
     close_boxed(Box::new(value)).await

@@ -17,7 +17,6 @@ const IN_FLIGHT_MAX: usize = 65_536;
 /// The latencies between the nodes of [`distant_cluster`]. They may change while the nodes run.
 /// Clones share the same table.
 #[derive(Clone, Debug)]
-#[doc(alias = "LatencyTable")]
 #[doc(hidden)]
 pub struct Distances(Arc<Mutex<Latencies>>);
 
@@ -105,7 +104,6 @@ impl<M: Wire + Send + 'static> Transport<M> for LatencyTransport<M> {
 ///
 /// # Panics
 /// Outside a tokio runtime, or if `node_count` is not a valid number of members.
-#[doc(alias = "cluster_with_latency")]
 #[doc(hidden)]
 pub fn distant_cluster<A: Runnable>(
     node_count: u16,

@@ -106,7 +106,6 @@ impl Handle {
 
     /// Waits until the queue has room, for a retry after [`Refusal::Busy`]. The retry may still be
     /// rejected if another caller is faster. Returns immediately if the node has stopped.
-    #[doc(alias = "wait_for_capacity")]
     pub async fn room(&self) {
         loop {
             // Register before checking the queue, so that no wakeup is lost.

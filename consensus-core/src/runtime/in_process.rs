@@ -81,7 +81,6 @@ pub fn cluster<A: Runnable>(
 ///
 /// # Panics
 /// If `node_count` is not a valid number of members.
-#[doc(alias = "node_parts")]
 #[doc(hidden)]
 pub fn parts<A: Runnable>(
     node_count: u16,

@@ -124,7 +124,6 @@ impl<M> Inbox<M> {
     /// Like [`receive`](Self::receive), but never waits: if the lane is full, the message is
     /// dropped and counted, and its protocol retransmits it. For streams that several groups share,
     /// where one lagging group would block the others. Returns `false` if the message was dropped.
-    #[doc(alias = "try_receive")]
     pub fn offer(&self, from: NodeId, message: M, message_bytes: usize) -> bool
     where
         M: Wire,

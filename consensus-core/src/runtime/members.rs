@@ -35,7 +35,6 @@ pub enum ManageError {
     /// Not executed, and a retry will not help: for example removing the last voter, promoting a
     /// non-member, or adding a member twice.
     #[error("the change is not valid for the current membership")]
-    #[doc(alias = "InvalidChange")]
     Impossible,
     /// The old leader still leads, or a third node was elected.
     #[error("the leadership transfer failed; the group keeps serving")]
@@ -46,7 +45,6 @@ pub enum ManageError {
     /// The request timed out, or leadership was lost. It may have taken effect, or still may. Check
     /// the membership before retrying.
     #[error("no response in time; the request may have taken effect, or still may")]
-    #[doc(alias = "OutcomeUnknown")]
     Unknown,
 }
 
@@ -229,7 +227,6 @@ pub trait Management: Sync {
 /// # Errors
 /// The first attempt's error, unless a later attempt is conclusive. [`ManageError::Impossible`] may
 /// then mean that an earlier attempt succeeded; check the membership.
-#[doc(alias = "retry_while_unknown")]
 pub async fn until_known<F: Future<Output = Result<Index, ManageError>>>(
     time_limit: Duration,
     mut attempt_change: impl FnMut(Duration) -> F,

@@ -52,15 +52,12 @@ pub struct NodeParts<A: Algorithm, T> {
     /// All members of its cluster, itself included.
     pub members: Members,
     /// Cluster-wide protocol options.
-    #[doc(alias = "protocol_options")]
     pub protocol: A::Options,
     /// Limits and timing of this node's driver.
     pub options: Options,
     /// The records recovered for this group, in order.
-    #[doc(alias = "recovered_records")]
     pub recovered: Vec<Recovered>,
     /// The highest LSN ever assigned for this group, even if that record was released since.
-    #[doc(alias = "durable_lsn")]
     pub durable: Lsn,
     /// The disk to which records are written.
     pub disk: Box<dyn Disk>,
@@ -109,7 +106,6 @@ impl<A> Runnable for A where
 
 /// A running node. Dropping it starts a shutdown without waiting for it.
 #[derive(Debug)]
-#[doc(alias = "RunningNode")]
 pub struct Running<A: Algorithm> {
     node: NodeId,
     handle: Handle,
@@ -155,11 +151,9 @@ pub struct Context<'a> {
     /// The node is one of many in a process, which all get the same value. A service that is placed
     /// [apart](Placement::Apart) then delays the others by at most a few milliseconds, and default
     /// timeouts grow while hundreds of the nodes are awake.
-    #[doc(alias = "awake_groups")]
     pub among: Option<&'a AwakeGroups>,
     /// The protocol may quiesce after this many idle heartbeats. The transport must meet the
     /// requirements of [`Protocol::may_rest`](crate::Protocol::may_rest).
-    #[doc(alias = "quiesce_after_heartbeats")]
     pub rests_after: Option<u8>,
     /// The node's disk. A driver that readmits nodes must give it, and must filter messages with
     /// [`admit`](crate::admission::admit) and [`Running::rosters`].
@@ -395,7 +389,6 @@ impl<A: Algorithm> Running<A> {
     /// Watches the group's membership. `None` until the protocol reports it, and always for
     /// contracts without membership.
     #[must_use]
-    #[doc(alias = "watch_membership")]
     pub fn group(&self) -> watch::Receiver<Option<Arc<Group>>> {
         self.membership_rx.clone()
     }
@@ -457,7 +450,6 @@ impl<A: Algorithm> Running<A> {
 
     /// Changes [`Options::calls_open`], the maximum number of calls open at the service. Calls that
     /// are already open continue.
-    #[doc(alias = "set_open_calls_max")]
     pub fn set_calls_open(&self, open_calls_max: usize) {
         self.handle.calls().set_open_limit(open_calls_max);
     }
@@ -499,7 +491,6 @@ impl<A: Algorithm> Running<A> {
 
     /// Waits until the node has stopped and its disk is closed, for code that does not own the
     /// node. The error describes the failure.
-    #[doc(alias = "wait_until_stopped")]
     pub fn ended(&self) -> impl Future<Output = Result<(), String>> + Send + use<A> {
         let mut exit_rx = self.exit_rx.clone();
         async move {
@@ -560,7 +551,6 @@ impl Watch {
     /// Watches the leader and its epoch.
     #[doc(hidden)]
     #[must_use]
-    #[doc(alias = "watch_leader")]
     pub fn led(&self) -> watch::Receiver<(Epoch, Option<NodeId>)> {
         self.leadership.clone()
     }
@@ -595,7 +585,6 @@ impl Watch {
     /// Whether this node of a replicated log is quiesced, that is, not
     /// [awake](crate::Algorithm::is_awake): see [`Context::rests_after`].
     #[must_use]
-    #[doc(alias = "is_quiescent")]
     pub fn is_resting(&self) -> bool {
         self.counters.is_resting()
     }

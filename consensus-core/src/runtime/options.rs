@@ -8,7 +8,6 @@ use core::time::Duration;
 pub struct Options {
     /// Maximum number of messages, and separately of calls, per batch. Default 1024: a larger batch
     /// gains nothing, outgrows the CPU caches and delays its first response.
-    #[doc(alias = "batch_size_max")]
     pub batch: usize,
     /// Capacity of each inbox lane, in messages. Default 65536.
     pub inbox_messages: usize,
@@ -16,41 +15,33 @@ pub struct Options {
     pub inbox_bytes: usize,
     /// Maximum number of calls queued for the service. Further calls are rejected as busy. Default
     /// 16384.
-    #[doc(alias = "queued_calls_max")]
     pub calls_queued: usize,
     /// Maximum body bytes of those calls. Further calls are rejected as busy. Default 64 MiB.
-    #[doc(alias = "queued_call_bytes_max")]
     pub calls_bytes: usize,
     /// Maximum number of calls open at the service. Further calls are rejected as busy. Default
     /// 65536.
-    #[doc(alias = "open_calls_max")]
     pub calls_open: usize,
     /// Bytes queued for the disk above which the node stops reading calls and log messages. Above
     /// twice this, it reads nothing from peers. Default 64 MiB.
-    #[doc(alias = "disk_backlog_bytes_max")]
     pub disk_backlog: usize,
     /// Events that wait for a service on a task of its own, above which the node takes no calls and
     /// no log messages. The same applies while those events cover more than this number times 4 KiB of
     /// log. Default 65536, hence 256 MiB, or the
     /// [log memory](super::Running::set_log_memory) if that is less.
-    #[doc(alias = "queued_events_max")]
     pub events_waiting: usize,
     /// Where the service runs.
     pub placement: Placement,
     /// How long a shutdown waits for open calls, plus two round trips, before it completes them as
     /// *unknown*. Default 1 s.
-    #[doc(alias = "drain_timeout")]
     pub drain: Duration,
     /// Minimum interval between status updates. A leader change is published immediately. Default
     /// 100 ms.
-    #[doc(alias = "status_interval")]
     pub status_every: Duration,
     /// How long a node busy-polls after handling a command before it sleeps. Default zero. Waking a
     /// thread takes a large part of a commit's latency, especially on virtual machines, so 1 ms
     /// (about one commit) speeds up a lone client. It also keeps one core busy per node from a
     /// thousand commands per second, so use it only on dedicated machines. The poll yields to other
     /// threads and tasks, and heartbeats alone do not trigger it.
-    #[doc(alias = "busy_poll_duration")]
     pub idle_poll: Duration,
     /// Seeds the randomized timers. Use a different value for every node and every start. Default
     /// 0.
@@ -77,12 +68,10 @@ pub enum Placement {
     /// On the protocol's task, which saves a task switch in each direction. For services that never
     /// block; a slow one delays the protocol.
     #[default]
-    #[doc(alias = "Inline")]
     Together,
     /// On its own task, so that slow applying never delays the protocol. Events wait in a queue on
     /// which the protocol never blocks. Above [`Options::events_waiting`], the node accepts no
     /// commands until the service has caught up.
-    #[doc(alias = "OwnTask")]
     Apart,
 }
 

@@ -47,7 +47,6 @@ const HELD_PROPOSAL_BYTES_MAX: usize = 32 << 10;
 /// How long a leader that is shutting down waits for another node to take over, given the
 /// `round_trip` to the farthest node.
 #[must_use]
-#[doc(alias = "transfer_timeout")]
 #[doc(hidden)]
 pub fn hand_over_within(round_trip: Duration) -> Duration {
     Duration::from_millis(500) + 4 * round_trip

@@ -89,7 +89,6 @@ impl fmt::Debug for ReplicaWatch {
 /// A lossless, ordered stream of leadership changes that starts with the current leadership. An
 /// unread stream buffers one small value per election.
 #[derive(Debug)]
-#[doc(alias = "LeadershipStream")]
 pub struct Leaderships(mpsc::UnboundedReceiver<Leadership>);
 
 impl Leaderships {

@@ -171,7 +171,6 @@ impl SharedDisk {
     /// # Panics
     /// While another handle of the group is in use.
     #[must_use]
-    #[doc(alias = "open_group")]
     pub fn group(&self, group: GroupId) -> (Box<dyn Disk>, Reports) {
         let reports = self.reports.register(group);
         let group_disk = GroupDisk {
@@ -187,7 +186,6 @@ impl SharedDisk {
 
     /// The last LSN that a stopped replica of `group` submitted since the disk was opened, if any.
     #[must_use]
-    #[doc(alias = "last_lsn")]
     pub fn last(&self, group: GroupId) -> Option<Lsn> {
         lock(&self.inner.last_lsns).get(&group).copied()
     }
@@ -207,7 +205,6 @@ impl SharedDisk {
     /// Whether records of `group` keep the log too long. [`reclaim`](Self::reclaim) asks a running
     /// replica to release them. For a group without one, call [`write_anew`](Self::write_anew).
     #[must_use]
-    #[doc(alias = "is_pinned_by")]
     pub fn is_held_by(&self, group: GroupId) -> bool {
         lock(&self.inner.disk).reclaim(group).is_some()
     }
@@ -222,7 +219,6 @@ impl SharedDisk {
     /// # Panics
     /// While a handle of the group is in use.
     #[must_use]
-    #[doc(alias = "rewrite")]
     pub fn write_anew(&self, group: GroupId, records: &[Recovered], last_lsn: Lsn) -> Option<Lsn> {
         let mut append = Append::new(group, last_lsn.next());
         for record in records {
@@ -237,7 +233,6 @@ impl SharedDisk {
 
     /// The approximate size of the whole log in bytes, if known.
     #[must_use]
-    #[doc(alias = "size_bytes")]
     pub fn length(&self) -> Option<u64> {
         lock(&self.inner.disk).length()
     }
@@ -276,7 +271,6 @@ impl SharedDisk {
 
     /// The number of syncs, if the disk counts them.
     #[must_use]
-    #[doc(alias = "sync_count")]
     pub fn syncs(&self) -> Option<u64> {
         lock(&self.inner.disk).syncs()
     }

@@ -17,12 +17,10 @@ use std::sync::{
 /// Stores a node's snapshots and sends them to other nodes. It does the file and network I/O that
 /// this crate's runtime does not. No method except [`open`](Self::open) may block; the results of
 /// slow operations are reported through [`SnapshotReports`].
-#[doc(alias = "SnapshotStorage")]
 pub trait SnapshotKeeper: Send + Sync + 'static {
     /// Writes a snapshot to durable storage in the background, and reports [`SnapshotReport::Kept`]
     /// or [`SnapshotReport::NotKept`]. Reading `chunks` runs application code. If that panics,
     /// nothing is stored.
-    #[doc(alias = "store")]
     fn keep(&self, manifest: Manifest, chunks: Chunks);
 
     /// Sends a copy to another node on behalf of the leader of `epoch`. Reports
@@ -37,7 +35,6 @@ pub trait SnapshotKeeper: Send + Sync + 'static {
     fn open(&self, manifest: &Manifest) -> Result<Chunks, String>;
 
     /// Reports that a durable log record now refers to this snapshot, so older ones may be deleted.
-    #[doc(alias = "mark_referenced")]
     fn rests_on(&self, id: SnapshotId);
 
     /// Reports that the protocol has handled one [`SnapshotReport::Received`] without adopting the
@@ -85,7 +82,6 @@ impl fmt::Debug for SnapshotReports {
 
 impl SnapshotReports {
     /// Passes a report to the service. Reports are delivered in order. Never blocks.
-    #[doc(alias = "report")]
     pub fn tell(&self, report: SnapshotReport) {
         if let SnapshotReport::Kept(manifest) = &report {
             self.set_snapshot_size(manifest.size);

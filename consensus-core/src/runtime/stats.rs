@@ -226,7 +226,6 @@ impl Counter {
 
 /// A breakdown of the latency of a call, as means in microseconds.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
-#[doc(alias = "LatencyBreakdown")]
 pub struct Stages {
     /// From accepting the call to passing it to the service.
     pub queue: f64,
@@ -267,10 +266,8 @@ impl Counts {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Status {
     /// When the status was taken, on the node's own clock.
-    #[doc(alias = "taken_at")]
     pub at: Time,
     /// The protocol's own status, in human-readable form.
-    #[doc(alias = "protocol_status")]
     pub protocol: String,
     /// The leader or coordinator, as far as this node knows.
     pub leader: Option<NodeId>,
@@ -278,10 +275,8 @@ pub struct Status {
     /// index and, on a leader, the progress of all other members.
     pub log: Option<LogView>,
     /// The LSN of the newest record.
-    #[doc(alias = "last_lsn")]
     pub last: Lsn,
     /// The highest durable LSN.
-    #[doc(alias = "durable_lsn")]
     pub durable: Lsn,
     /// Whether the disk is full.
     pub disk_full: bool,

@@ -41,10 +41,8 @@ pub enum TimeoutsError {
         /// The name of the option.
         option: &'static str,
         /// The current value, which stays in effect.
-        #[doc(alias = "current_timeout")]
         now: Duration,
         /// The rejected value.
-        #[doc(alias = "requested_timeout")]
         wanted: Duration,
     },
     /// With leases, nodes compare this option or a setting that is derived from it. A running node

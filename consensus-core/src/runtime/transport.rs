@@ -19,7 +19,6 @@ pub trait Transport<M>: Send + 'static {
 
     /// Whether other tasks on the node's runtime still have to send the flushed messages. If so,
     /// the node yields to them before less urgent work. Default false.
-    #[doc(alias = "sends_from_other_tasks")]
     fn is_carried(&self) -> bool {
         false
     }

@@ -21,7 +21,6 @@ use bytes::Bytes;
 
 /// The response of the atomic commit and register services to a client that opens a session. They
 /// do not deduplicate calls: a retry with the same sequence number may execute a second time.
-#[doc(alias = "NO_DEDUPLICATION")]
 pub const REMEMBERS_NO_CALLS: &[u8] = b"no calls are remembered";
 
 /// Limits of a node's service and its bank, and the bank's lock policy.
@@ -31,13 +30,10 @@ pub struct Limits {
     /// bring their total work above 64 MiB. Default: 65,536.
     pub calls_max: usize,
     /// The initial balance of every account. Default: 2⁴⁰, more than any benchmark spends.
-    #[doc(alias = "initial_balance")]
     pub initial: i64,
     /// What a transfer does when an account is locked. Default: it is aborted immediately.
-    #[doc(alias = "lock_policy")]
     pub policy: LockPolicy,
     /// Number of outcomes after which the bank requests a checkpoint. Default: 4,096.
-    #[doc(alias = "outcomes_per_checkpoint")]
     pub checkpoint_every: usize,
 }
 
@@ -107,14 +103,12 @@ impl CommitService {
     /// The transactions that this node cannot resolve on its own, each with the nodes that know or
     /// can decide its outcome.
     #[must_use]
-    #[doc(alias = "blocked_transactions")]
     pub const fn blocked(&self) -> &BTreeMap<Transaction, Vec<NodeId>> {
         &self.blocked_transactions
     }
 
     /// The transactions whose heuristic decision was wrong, each with its true outcome.
     #[must_use]
-    #[doc(alias = "heuristic_damage")]
     pub const fn damaged(&self) -> &BTreeMap<Transaction, atomic_commit::Outcome> {
         &self.operator_requests.heuristic_damage
     }

@@ -13,11 +13,9 @@ use bytes::Bytes;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Churn {
     /// One request is made after every `every` entries. Zero disables churn.
-    #[doc(alias = "entries_per_request")]
     pub every: u64,
     /// Whether voters are demoted and promoted, singly and several at a time. Otherwise the voters
     /// stay the same and only a learner is added and removed, on which no node's progress depends.
-    #[doc(alias = "changes_voters")]
     pub voters: bool,
 }
 

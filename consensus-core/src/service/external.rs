@@ -32,16 +32,12 @@ use core::task::Waker;
 /// restart, and lost transactions are not reported.
 pub trait Resource: Send {
     /// Sets the waker that the resource wakes when it has requests.
-    #[doc(alias = "set_waker")]
     fn woken_by(&mut self, waker: Waker);
     /// Delivers one of the four events listed above.
-    #[doc(alias = "handle_event")]
     fn tell(&mut self, event: Event);
     /// Whether the resource has requests for the protocol.
-    #[doc(alias = "has_requests")]
     fn is_waiting(&self) -> bool;
     /// Appends the resource's requests to `requests`, in order.
-    #[doc(alias = "take_requests")]
     fn take(&mut self, requests: &mut Vec<Request>);
 
     /// The state that the resource needs after a restart, for a checkpoint that covers every
@@ -111,7 +107,6 @@ impl Resource for NoResource {
 
 /// A client's request, sent as the body of a [`Call`].
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-#[doc(alias = "ClientRequest")]
 pub enum Ask {
     /// To the coordinator: execute this work atomically. Not retried automatically: a client that
     /// gets no response resends it, with an ID in the work that lets the resource detect the
@@ -157,7 +152,6 @@ codec! {
 
 /// The response to an [`Ask`].
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-#[doc(alias = "ClientResponse")]
 pub enum Told {
     /// Committed. Every participant has applied the transaction or soon will.
     Committed {
@@ -186,7 +180,6 @@ pub enum Told {
     },
     /// The participant has handled the operator's request. A decision that resolved an in-doubt
     /// transaction is durable.
-    #[doc(alias = "Acknowledged")]
     Heard {},
 }
 

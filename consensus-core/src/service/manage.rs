@@ -12,7 +12,6 @@ use bytes::Bytes;
 
 /// An operator's request to a group, sent to the node that leads it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-#[doc(alias = "AdminRequest")]
 pub enum Manage {
     /// Change the membership atomically. Completes when the change is committed, no older
     /// membership takes part in decisions, and enough of the new members have all earlier entries.
@@ -38,7 +37,6 @@ impl Manage {
 
 /// The membership of a group, as one node knows it.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-#[doc(alias = "GroupMembership")]
 pub struct Group {
     /// The log entry with this membership; zero for the initial one.
     pub index: Index,

@@ -70,7 +70,6 @@ pub struct Call {
 /// The response to a call. There are three outcomes: executed, definitely not executed, and
 /// unknown.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-#[doc(alias = "Response")]
 pub enum Answer {
     /// Executed, with this result. Small results may share a buffer of a few KiB, so copy any that
     /// you keep for long.
@@ -86,7 +85,6 @@ pub enum Answer {
 /// [`SessionExpired`](Self::SessionExpired).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, thiserror::Error)]
 #[non_exhaustive]
-#[doc(alias = "Rejection")]
 pub enum Refusal {
     /// This node is not the leader. Retry on the leader, which is given if it is known.
     #[error("this node is not the leader; {}", .0.map_or("the leader is not known".into(), |n| alloc::format!("node {n} is")))]
@@ -141,10 +139,8 @@ pub struct Outbox<P: Protocol> {
     pub answers: Vec<(CallId, Answer)>,
     /// Snapshot commands, which the driver executes in order before it passes anything else to the
     /// service.
-    #[doc(alias = "snapshot_commands")]
     pub snapshots: Vec<SnapshotOrder>,
     /// The new membership, if it has changed. The driver passes it to the transport.
-    #[doc(alias = "membership")]
     pub group: Option<Box<Group>>,
 }
 
@@ -164,7 +160,6 @@ impl<P: Protocol> Outbox<P> {
 /// Identifies the command that a state machine is applying.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
-#[doc(alias = "CommandInProgress")]
 pub struct Applying {
     /// Its index in the log.
     pub index: Index,
@@ -207,7 +202,6 @@ pub trait Service<P: Protocol> {
     /// Sets the waker for an external resource. After a wake-up, the driver calls
     /// [`next_wake`](Self::next_wake) again. Real-time drivers call this once, before any other
     /// method.
-    #[doc(alias = "set_waker")]
     fn woken_by(&mut self, waker: Waker) {
         if let Some(inner) = self.wrapped_mut() {
             inner.woken_by(waker);
@@ -217,7 +211,6 @@ pub trait Service<P: Protocol> {
     /// Reports that the node joined its group with `disk` after the bootstrap. An earlier disk of
     /// the node may have used the same [`Boot`](crate::Boot) numbers, so IDs derived from them
     /// alone are not unique. Called before any call or event.
-    #[doc(alias = "on_joined")]
     fn joined_with(&mut self, disk: DiskId) {
         if let Some(inner) = self.wrapped_mut() {
             inner.joined_with(disk);
@@ -254,7 +247,6 @@ pub trait Service<P: Protocol> {
 
     /// Whether `call` is read-only and needs no disk space on any node. Such a call is served
     /// even if this node's log cannot grow at all.
-    #[doc(alias = "is_read_only")]
     fn only_reads(&self, call: &Call) -> bool {
         self.wrapped().is_some_and(|inner| inner.only_reads(call))
     }
@@ -318,7 +310,6 @@ pub trait Service<P: Protocol> {
     /// Requests a snapshot of the current state, for a backup. If another snapshot is being
     /// written, this one is taken as soon as that has finished. Only for services that use
     /// snapshots.
-    #[doc(alias = "take_snapshot")]
     fn keep_snapshot(&mut self, now: Time, out: &mut Outbox<P>) {
         if let Some(inner) = self.wrapped_mut() {
             inner.keep_snapshot(now, out);
@@ -329,7 +320,6 @@ pub trait Service<P: Protocol> {
     /// [`keep_snapshot`](Self::keep_snapshot), but a service with automatic snapshots disabled
     /// should ignore it. The driver repeats the call as long as the log is too long, even while the
     /// requested snapshot is being written; such a repeat need not cause another snapshot.
-    #[doc(alias = "compact_log")]
     fn shorten_log(&mut self, now: Time, out: &mut Outbox<P>) {
         match self.wrapped_mut() {
             Some(inner) => inner.shorten_log(now, out),
@@ -383,7 +373,6 @@ pub trait Service<P: Protocol> {
 
     /// The number of transactions that need an operator because an external resource does not
     /// confirm their outcome. Polled after every batch of calls. Default: 0.
-    #[doc(alias = "unsettled_count")]
     fn unsettled(&self) -> usize {
         self.wrapped().map_or(0, Service::unsettled)
     }

@@ -75,7 +75,6 @@ pub struct Limits {
     pub value_bytes_max: usize,
     /// Number of earlier writes whose identity is stored with a value, about 20 bytes each.
     /// Default: 8.
-    #[doc(alias = "earlier_writes_max")]
     pub history: usize,
 }
 
@@ -133,7 +132,6 @@ impl RegisterService {
 
     /// The number of pending calls.
     #[must_use]
-    #[doc(alias = "pending_call_count")]
     pub fn waiting(&self) -> usize {
         self.pending_calls.len()
     }

@@ -43,7 +43,6 @@ use stored::StoredState;
 /// Splits a command in the log into its client, sequence number and body. Returns `None` if the
 /// bytes are not a valid command.
 #[must_use]
-#[doc(alias = "decode_command")]
 pub fn asked(command: &[u8]) -> Option<(ClientId, Sequence, &[u8])> {
     envelope::decode(command)
 }

@@ -77,7 +77,6 @@ pub enum Compaction {
 #[derive(Debug)]
 pub enum SnapshotOrder {
     /// Write this snapshot to disk. It must be durable before it is reported as stored.
-    #[doc(alias = "Store")]
     Keep {
         /// The snapshot's metadata. The size is not known yet and is filled in by the report.
         manifest: Manifest,
@@ -104,11 +103,9 @@ pub enum SnapshotOrder {
 #[derive(Debug)]
 pub enum SnapshotReport {
     /// The snapshot is complete and durable on this node.
-    #[doc(alias = "Stored")]
     Kept(Manifest),
     /// The snapshot could not be written, perhaps because the disk is full. Earlier snapshots are
     /// unaffected.
-    #[doc(alias = "StoreFailed")]
     NotKept(SnapshotId),
     /// A snapshot from another node is complete, verified and durable on this node.
     Received {

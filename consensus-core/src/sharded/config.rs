@@ -17,36 +17,28 @@ use core::fmt;
 pub struct Options<G: LogAlgorithm, C: CommitAlgorithm> {
     /// The number of shards, from 1 to 64. Fixed at bootstrap, because it determines each key's
     /// shard. Default: 3.
-    #[doc(alias = "shard_count")]
     pub shards: u16,
     /// The number of replicas per shard; at least 1. Shard 1 is on the first machines, shard 2
     /// starts at the second machine, and so on. Default: `None`, which means all machines.
-    #[doc(alias = "replicas_per_shard")]
     pub replicas: Option<usize>,
     /// The options of every group. Those of its service, such as `snapshot_bytes`, and its
     /// limit on uncommitted bytes have no effect; a node logs a warning if they are set.
     /// [`compact_every`](Self::compact_every) sets the snapshot interval.
-    #[doc(alias = "log_options")]
     pub group: G::Options,
     /// The options of the commit protocol. Regardless of them, every shard can coordinate.
     /// [`store`](Self::store) takes the place of the limits of the protocol's service.
-    #[doc(alias = "commit_options")]
     pub commit: C::Options,
     /// Limits of the store.
-    #[doc(alias = "store_limits")]
     pub store: Limits,
     /// Number of records of a shard's commit-protocol node that a replica keeps before it asks the
     /// node to reclaim; at least 1. Default: 16,384.
-    #[doc(alias = "records_per_reclaim")]
     pub reclaim_every: usize,
     /// Entries of a group's log that a replica applies before it takes a snapshot and drops them; at least 1.
     /// Default: 16,384. From that value on, a snapshot of 1 MiB or more also waits until those
     /// entries amount to 1.5 times its size. Entries before a checkpoint are dropped regardless.
-    #[doc(alias = "entries_per_snapshot")]
     pub compact_every: usize,
     /// Maximum snapshot bytes per message; at least 1. Reduced on a link where a message would take
     /// more than a second or two. Default: 1 MiB.
-    #[doc(alias = "snapshot_part_bytes")]
     pub snapshot_part: usize,
     /// The planted bug, if any.
     ///

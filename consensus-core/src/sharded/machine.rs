@@ -71,15 +71,12 @@ pub struct ShardStatus<G, C> {
     /// The shard.
     pub shard: NodeId,
     /// The machine's replica.
-    #[doc(alias = "replica_status")]
     pub group: G,
     /// The newest known incarnation of the shard's node.
-    #[doc(alias = "incarnation")]
     pub run: Boot,
     /// The shard's node, if it runs here.
     pub node: Option<C>,
     /// The number of records of the shard's node that are kept here.
-    #[doc(alias = "record_count")]
     pub records: usize,
 }
 

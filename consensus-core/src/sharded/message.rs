@@ -20,7 +20,6 @@ pub enum Message<G, C> {
         /// The shard that sends it.
         from: NodeId,
         /// The incarnation of the sending node.
-        #[doc(alias = "incarnation")]
         run: Boot,
         /// The receiving shard.
         to: NodeId,
@@ -28,13 +27,11 @@ pub enum Message<G, C> {
         message: C,
     },
     /// A request from one machine's application to the application that hosts a shard.
-    #[doc(alias = "ShardCall")]
     Ask {
         /// The shard.
         shard: NodeId,
         /// The newest incarnation that the sender knows. Any other incarnation ignores the request,
         /// because it could mistake a delayed request for a new one.
-        #[doc(alias = "incarnation")]
         run: Boot,
         /// The request ID, which the reply echoes.
         id: u64,
@@ -42,12 +39,10 @@ pub enum Message<G, C> {
         body: Bytes,
     },
     /// The reply to an `Ask`.
-    #[doc(alias = "ShardReply")]
     Answer {
         /// The replying shard.
         shard: NodeId,
         /// Its incarnation.
-        #[doc(alias = "incarnation")]
         run: Boot,
         /// The request ID.
         id: u64,
@@ -62,7 +57,6 @@ pub enum Message<G, C> {
         /// The recipient. `None` means the host of the shard's node, which the relay may know.
         to: Option<NodeId>,
         /// Whether the sender receives no direct messages from the recipient.
-        #[doc(alias = "receives_no_direct_messages")]
         is_deaf: bool,
         /// The message.
         message: Box<Self>,
@@ -75,7 +69,6 @@ pub struct Record<G, C> {
     /// The shard.
     pub shard: NodeId,
     /// The number of shards. A restart with a different number would map keys to the wrong shards.
-    #[doc(alias = "shard_count")]
     pub shards: u32,
     /// The record.
     pub record: replicated::Record<G, C>,

@@ -131,14 +131,12 @@ pub enum Request {
         /// The shard.
         shard: NodeId,
         /// The run that the application's resource belongs to.
-        #[doc(alias = "incarnation")]
         run: Boot,
         /// The request.
         request: atomic_commit::Request,
     },
     /// A request to the application that hosts a shard. Both the request and its reply may be lost.
     /// The request arrives at most once, unless the network duplicates messages.
-    #[doc(alias = "CallShardHost")]
     Ask {
         /// The shard.
         shard: NodeId,
@@ -148,7 +146,6 @@ pub enum Request {
         body: Bytes,
     },
     /// The reply to [`Event::Asked`].
-    #[doc(alias = "ReplyToCall")]
     Answer {
         /// The requesting machine.
         to: NodeId,
@@ -161,7 +158,6 @@ pub enum Request {
     },
     /// Transfers the leadership of all shards that this machine leads, before it stops. Completed
     /// by [`Event::HandedOver`].
-    #[doc(alias = "TransferLeadership")]
     HandOver,
     /// Changes the membership of a shard that this machine leads. Success is reported by
     /// [`Event::Members`]; failure is not reported.
@@ -169,7 +165,6 @@ pub enum Request {
         /// The shard.
         shard: NodeId,
         /// The request is ignored unless this is the index of the current membership entry.
-        #[doc(alias = "expected_membership_index")]
         since: Index,
         /// The change.
         change: Box<MemberChange>,
@@ -181,17 +176,14 @@ pub enum Request {
 pub enum Event {
     /// A shard's node has started or stopped running here. A new run starts with an empty resource,
     /// which the following events restore.
-    #[doc(alias = "HostingChanged")]
     Hosting {
         /// The shard.
         shard: NodeId,
         /// The run; `None` if the node no longer runs here.
-        #[doc(alias = "incarnation")]
         run: Option<Boot>,
     },
     /// A new run of a shard's node has started on any machine, so requests to an earlier run may be
     /// lost. Reported on every machine with a replica of the shard.
-    #[doc(alias = "IncarnationStarted")]
     Begun {
         /// The shard.
         shard: NodeId,
@@ -202,7 +194,6 @@ pub enum Event {
         /// The shard.
         shard: NodeId,
         /// Its members.
-        #[doc(alias = "membership")]
         group: Box<Group>,
     },
     /// An event of a shard's node.
@@ -210,13 +201,11 @@ pub enum Event {
         /// The shard.
         shard: NodeId,
         /// The run that emitted it.
-        #[doc(alias = "incarnation")]
         run: Boot,
         /// The event.
         event: atomic_commit::Event,
     },
     /// A request from another machine to a shard that is hosted here.
-    #[doc(alias = "CallReceived")]
     Asked {
         /// The machine.
         from: NodeId,
@@ -228,7 +217,6 @@ pub enum Event {
         body: Bytes,
     },
     /// The reply to [`Request::Ask`].
-    #[doc(alias = "ReplyReceived")]
     Answered {
         /// The request ID.
         id: u64,
@@ -236,7 +224,6 @@ pub enum Event {
         body: Option<Bytes>,
     },
     /// Completes [`Request::HandOver`].
-    #[doc(alias = "LeadershipTransferred")]
     HandedOver {
         /// A machine that now leads a shard. `None` if this machine still leads one, or no leader
         /// is known.

@@ -43,7 +43,6 @@ impl<P: Protocol> Node<P> {
 }
 
 /// Nodes 1 to N.
-#[doc(alias = "MinimalCluster")]
 pub struct Bare<P: Protocol>(Vec<Node<P>>);
 
 impl<P: Protocol> fmt::Debug for Bare<P> {
@@ -86,7 +85,6 @@ impl<P: Protocol> Bare<P> {
 
     /// The newest record that a node has written.
     #[must_use]
-    #[doc(alias = "durable_lsn")]
     pub fn durable(&mut self, node: NodeId) -> Lsn {
         self.node(node).stepper.durable()
     }
@@ -97,7 +95,6 @@ impl<P: Protocol> Bare<P> {
     }
 
     /// Runs until no input is left. `on_event` gets every event, and may return a request.
-    #[doc(alias = "run_until_idle")]
     pub fn settle(&mut self, mut on_event: impl FnMut(NodeId, P::Event) -> Option<P::Request>) {
         while self.0.iter().any(|node| !node.inbox.is_empty()) {
             for node_index in 0..self.0.len() {

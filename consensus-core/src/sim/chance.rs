@@ -43,7 +43,6 @@ impl Chance {
 
     /// A random duration in the range, in whole nanoseconds.
     #[inline]
-    #[doc(alias = "duration_within")]
     pub fn span(&mut self, range: RangeInclusive<Duration>) -> Duration {
         let nanos = |duration: &Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         Duration::from_nanos(self.within(nanos(range.start())..=nanos(range.end())))
@@ -51,14 +50,12 @@ impl Chance {
 
     /// Returns true with probability `rate`.
     #[inline]
-    #[doc(alias = "bernoulli")]
     pub fn hits(&mut self, rate: Rate) -> bool {
         self.below(1_000_000) < u64::from(rate.0)
     }
 
     /// Returns true with probability `numerator / denominator`.
     #[inline]
-    #[doc(alias = "gen_ratio")]
     pub fn one_in(&mut self, numerator: u64, denominator: u64) -> bool {
         self.below(denominator) < numerator
     }

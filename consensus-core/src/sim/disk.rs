@@ -16,7 +16,6 @@ use core::ops::{Index, RangeInclusive};
 
 /// Which unsynced records survive a crash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[doc(alias = "CrashSurvival")]
 pub enum Keep {
     /// None of them.
     Synced,

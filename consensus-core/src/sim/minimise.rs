@@ -14,21 +14,18 @@ use alloc::{
 
 /// The smallest run found that violates the same property.
 #[derive(Clone, Debug)]
-#[doc(alias = "MinimalRun")]
 pub struct Minimal {
     /// The settings that reproduce it.
     pub settings: Settings,
     /// The violation, with its trace.
     pub outcome: Outcome,
     /// How many runs were tried.
-    #[doc(alias = "attempt_count")]
     pub tried: u32,
 }
 
 impl Minimal {
     /// The command that replays this run.
     #[must_use]
-    #[doc(alias = "replay_command")]
     pub fn replay(&self, algorithm: &str) -> String {
         replay(algorithm, self.outcome.seed, &self.settings)
     }
@@ -37,7 +34,6 @@ impl Minimal {
 /// The command that replays a seed. It uses the default time limits, [`Settings::safety`] and
 /// [`Settings::liveness`]. To replay with other limits, use [`run_with`](super::run_with).
 #[must_use]
-#[doc(alias = "replay_command")]
 pub fn replay(algorithm: &str, seed: u64, settings: &Settings) -> String {
     let defaults = Settings::default();
     let mut command = format!("cargo xtask sim --algorithm {algorithm} --seed {seed}");

@@ -25,29 +25,24 @@ struct Link {
 #[derive(Clone, Debug)]
 pub struct NetworkConfig {
     /// The minimum delay.
-    #[doc(alias = "delay_min_nanos")]
     pub least: u64,
     /// The mean additional delay.
     pub jitter: u64,
     /// Whether the additional delay is long-tailed. Otherwise it is uniform up to twice the mean.
-    #[doc(alias = "is_long_tailed")]
     pub tailed: bool,
     /// Whether links preserve order in the absence of faults.
     pub ordered: bool,
     /// Rate of lost messages.
     pub drop: Rate,
     /// If set, only messages of this kind are lost.
-    #[doc(alias = "dropped_kind")]
     pub only: Option<&'static str>,
     /// Rate of duplicated messages.
     pub dup: Rate,
     /// The mean extra delay of a duplicate.
-    #[doc(alias = "duplicate_delay_nanos")]
     pub echo: u64,
     /// Rate of messages that others may overtake.
     pub reorder: Rate,
     /// Multiplier for all delays, normally 1.
-    #[doc(alias = "delay_factor")]
     pub slower: u64,
 }
 

@@ -200,7 +200,6 @@ pub struct RunReport {
     /// The counts of the run, and its violation if there is one.
     pub outcome: Outcome,
     /// The procedures that the operator has completed.
-    #[doc(alias = "operator_counts")]
     pub operated: Operated,
 }
 

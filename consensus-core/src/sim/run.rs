@@ -29,22 +29,17 @@ const NANOS_PER_MS: u64 = 1_000_000;
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The number of nodes. With `None`, the seed draws 3 to 7.
-    #[doc(alias = "node_count")]
     pub nodes: Option<usize>,
     /// Operations of the safety phase.
-    #[doc(alias = "operation_count")]
     pub operations: u64,
     /// The kinds of fault that may be drawn, out of [`KINDS`]. Default: all within the algorithm's
     /// fault model.
     pub faults: Vec<FaultKind>,
     /// Keep every step of the trace.
-    #[doc(alias = "records_trace")]
     pub trace: bool,
     /// The longest that the safety phase may take, in virtual time.
-    #[doc(alias = "safety_phase_timeout")]
     pub safety: Duration,
     /// The time limit, in virtual time, for the healed core to complete its operations.
-    #[doc(alias = "liveness_phase_timeout")]
     pub liveness: Duration,
 }
 
@@ -69,17 +64,14 @@ pub struct Outcome {
     /// How many nodes the run had.
     pub nodes: usize,
     /// The drawn settings, as text.
-    #[doc(alias = "config_description")]
     pub drawn: String,
     /// Steps of the world.
-    #[doc(alias = "event_count")]
     pub events: u64,
     /// A hash of all steps, to check that two runs took the same ones.
     pub trace_hash: u64,
     /// Operations that ended, with a result or an unknown outcome.
     pub operations: u64,
     /// Operations of unknown outcome among them.
-    #[doc(alias = "unknown_outcome_count")]
     pub unknown: u64,
     /// The numbers of snapshots taken locally, and received from another node.
     pub snapshots: (u64, u64),
@@ -91,7 +83,6 @@ pub struct Outcome {
     pub violation: Option<Violation>,
     /// The violated property, if that is [expected](Algorithm::EXPECTED): a fault outside the
     /// algorithm's fault model was requested by name and injected.
-    #[doc(alias = "expected_violation")]
     pub expected: Option<Violation>,
     /// Every step, if [`Settings::trace`] is set.
     pub trace: Vec<TraceEvent>,

@@ -14,7 +14,6 @@ use std::println;
 ///
 /// # Panics
 /// On a violation, with how to replay its seed. Also if a property was never checked.
-#[doc(alias = "check_seeds")]
 pub fn hold<A: Algorithm>(
     seeds: Range<u64>,
     settings: &Settings,
@@ -142,7 +141,6 @@ fn replay_instructions<A: Algorithm>(
 ///
 /// # Panics
 /// If a seed takes different steps the second time, or two seeds take the same steps.
-#[doc(alias = "assert_deterministic")]
 pub fn repeats<A: Algorithm>(seeds: Range<u64>) {
     let hash_runs = || -> Vec<_> {
         let outcomes = seeds.clone().map(|seed| run::<A>(seed, &Settings::default()));

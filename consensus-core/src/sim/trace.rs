@@ -20,7 +20,6 @@ pub struct TraceEvent {
 /// deliveries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[expect(missing_docs, reason = "fields are named after what they hold")]
-#[doc(alias = "EventKind")]
 pub enum What {
     /// A line of a scenario, or a note of the simulator.
     Note(String),
@@ -35,14 +34,12 @@ pub enum What {
     /// A message is lost. The event belongs to its sender.
     Lost { id: u64, from: NodeId, to: NodeId, kind: &'static str },
     /// A message is duplicated.
-    #[doc(alias = "Duplicated")]
     Doubled { id: u64, from: NodeId, to: NodeId, kind: &'static str },
     /// A record is written.
     Wrote { lsn: Lsn, text: String, forced: bool },
     /// Records up to `upto` are durable.
     Synced { upto: Lsn },
     /// The protocol reports an event to the application.
-    #[doc(alias = "Event")]
     Told(String),
     /// A client receives a response.
     Answered(String),
@@ -132,7 +129,6 @@ impl fmt::Display for TraceEvent {
 
 /// A node's name in scenarios: `a` for node 1, and so on. Beyond `z`, the number itself.
 #[must_use]
-#[doc(alias = "node_name")]
 #[doc(hidden)]
 pub fn name(node: NodeId) -> String {
     match u8::try_from(node.0) {
@@ -143,7 +139,6 @@ pub fn name(node: NodeId) -> String {
 
 /// The inverse of [`name`].
 #[must_use]
-#[doc(alias = "parse_node_name")]
 #[doc(hidden)]
 pub fn node(text: &str) -> Option<NodeId> {
     match text.as_bytes() {

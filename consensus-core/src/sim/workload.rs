@@ -19,20 +19,16 @@ pub trait Workload {
     fn next(&mut self, client: u32, now: Time, rng: &mut Chance) -> Bytes;
 
     /// Records a response to `client`. An operation that timed out gets [`Answer::Unknown`].
-    #[doc(alias = "on_response")]
     fn answered(&mut self, client: u32, now: Time, response: &Answer);
 
     /// Operations that every core node must execute at the end, after all faults are healed. They
     /// read all data, to reveal any loss.
-    #[doc(alias = "closing_operations")]
     fn closing(&self) -> Vec<Bytes>;
 
     /// Records that `client` now sends the `closing` operation `body`.
-    #[doc(alias = "on_closing_operation")]
     fn ask(&mut self, client: u32, now: Time, body: Bytes);
 
     /// Whether this response counts as success once the core is healed. If not, the client retries.
-    #[doc(alias = "is_success")]
     fn is_done(&self, response: &Answer) -> bool {
         let _ = response;
         true
@@ -46,7 +42,6 @@ pub trait Workload {
     /// Every call must then be either a log command or a read. After faults have ended, a node
     /// violates the property `answers` if it ignores a call until the client gives up, while
     /// executing a later one. Default: false.
-    #[doc(alias = "allows_retries")]
     fn may_repeat(&self) -> bool {
         false
     }
@@ -56,7 +51,6 @@ pub trait Workload {
     ///
     /// # Errors
     /// The violated property.
-    #[doc(alias = "check_history")]
     fn judge(&self) -> Result<Vec<(&'static str, u64)>, Violation>;
 }
 
@@ -76,7 +70,6 @@ pub(super) fn permanent_rejection(refusal: Refusal) -> Violation {
 
 /// Key-value operations on a few keys. Every written value is unique.
 #[derive(Clone, Debug)]
-#[doc(alias = "KeyValueWorkload")]
 pub struct KeyValue {
     key_count: u64,
     /// Percentages of writes and of compare-and-sets; the rest are reads.

@@ -47,24 +47,20 @@ const FILE_BYTES_MAX: u64 = 4 << 20;
 /// The contents of the bootstrap file.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
-#[doc(alias = "Bootstrap")]
 pub struct Founding {
     /// The protocol that uses this directory; `None` before the first start.
     pub protocol: Option<String>,
     /// The initial members of the group.
-    #[doc(alias = "initial_members")]
     pub founders: Founders,
     /// The known disk IDs of the initial members at bootstrap.
     pub disks: BTreeMap<NodeId, DiskId>,
     /// Records up to this LSN belong to replicas that were removed from this node. Zero if there
     /// were none.
-    #[doc(alias = "removed_through_lsn")]
     pub removed: Lsn,
 }
 
 /// The initial members of a group.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[doc(alias = "InitialMembers")]
 pub enum Founders {
     /// Not recorded yet: the next start records them.
     #[default]

@@ -159,7 +159,6 @@ pub trait Completion: Send + 'static {
     fn full(&self, full: bool);
     /// The obsolete `file` could not be deleted, for this `reason`. Deletion is retried. A further
     /// failure is reported only after all such files have been deleted.
-    #[doc(alias = "on_delete_failed")]
     fn undeleted(&self, file: &str, reason: &str) {
         let _ = (file, reason);
     }
@@ -205,16 +204,13 @@ pub trait Disk: Send + 'static {
     /// either the old or the new records. This frees old parts of the log when the group has no
     /// running replica to rewrite its state. Returns false and writes nothing if unsupported, which
     /// is the default.
-    #[doc(alias = "rewrite")]
     fn write_anew(&mut self, append: Append) -> bool {
         let _ = append;
         false
     }
     /// Bytes submitted but not yet durable. Above a limit, the driver stops reading from peers.
-    #[doc(alias = "backlog_bytes")]
     fn backlog(&self) -> usize;
     /// Whether records are persisted. If not, the driver skips encoding and submits empty records.
-    #[doc(alias = "is_persistent")]
     fn keeps(&self) -> bool {
         true
     }
@@ -224,7 +220,6 @@ pub trait Disk: Send + 'static {
         None
     }
     /// The free bytes of the file system, if known.
-    #[doc(alias = "free_bytes")]
     fn free(&self) -> Option<u64> {
         None
     }
@@ -236,13 +231,11 @@ pub trait Disk: Send + 'static {
     /// If the log is too long because of `group`, the LSN before which it should release its
     /// records. The driver passes [`Input::Reclaim`](crate::Input::Reclaim) with this LSN until it
     /// has.
-    #[doc(alias = "reclaim_before_lsn")]
     fn reclaim(&self, group: GroupId) -> Option<Lsn> {
         let _ = group;
         None
     }
     /// The number of syncs, if the disk counts them.
-    #[doc(alias = "sync_count")]
     fn syncs(&self) -> Option<u64> {
         None
     }

@@ -47,7 +47,6 @@ impl Ballot {
     /// Whether a correct node could have produced this ballot.
     #[inline]
     #[must_use]
-    #[doc(alias = "is_valid")]
     pub const fn is_sound(self) -> bool {
         self.round > 0 && self.round < Self::ROUND_LIMIT && self.node.0 > 0
     }

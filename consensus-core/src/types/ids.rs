@@ -71,7 +71,6 @@ impl Lsn {
     /// The number of records after `older` up to `self`, or zero if `self` is older.
     #[inline]
     #[must_use]
-    #[doc(alias = "records_since")]
     pub const fn beyond(self, older: Self) -> u64 {
         self.0.saturating_sub(older.0)
     }

@@ -103,7 +103,6 @@ impl Members {
 /// The members that have responded. A set rather than a counter, so that a duplicate response is
 /// not counted twice.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-#[doc(alias = "ResponderSet")]
 pub struct Tally(u64);
 
 impl Tally {
@@ -138,7 +137,6 @@ impl Tally {
     /// The number of members counted both here and in `other`, a tally over the same members.
     #[inline]
     #[must_use]
-    #[doc(alias = "intersection_count")]
     pub const fn common(self, other: Self) -> usize {
         (self.0 & other.0).count_ones() as usize
     }
@@ -166,7 +164,6 @@ pub const fn majority(member_count: usize) -> usize {
 /// assert!(Flexible::new(members, 2, 2).is_err());
 /// ```
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-#[doc(alias = "FlexibleQuorums")]
 pub struct Flexible {
     members: Members,
     phase1: usize,
@@ -245,7 +242,6 @@ impl Flexible {
 /// The voters of a replicated log: one set of members or, during a membership change, two sets that
 /// must both agree (joint consensus) [Ongaro14 §4.3].
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-#[doc(alias = "JointQuorums")]
 pub struct Joint {
     incoming: Members,
     outgoing: Option<Members>,
@@ -296,7 +292,6 @@ impl Joint {
 
     /// The highest value that a majority of each set has reached, such as a commit index.
     #[inline]
-    #[doc(alias = "quorum_value")]
     pub fn reached(&self, mut value_of: impl FnMut(NodeId) -> u64) -> u64 {
         let mut majority_value = |members: &Members| {
             let count = members.count();

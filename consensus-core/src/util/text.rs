@@ -111,7 +111,6 @@ fn line_number(bytes: &[u8], offset: usize) -> usize {
 /// Replaces typographic quotes and spaces with their ASCII forms. Text between ASCII quotes on one
 /// line is the user's own and is left unchanged.
 #[must_use]
-#[doc(alias = "normalize_typography")]
 pub fn typed(text: &str) -> String {
     let mut plain_text = String::with_capacity(text.len());
     // The ASCII form of the opening quote, and whether the text had that form.
@@ -159,7 +158,6 @@ pub fn typed(text: &str) -> String {
 /// Removes invisible characters, such as a zero-width space. Text copied from a web page may
 /// contain them, but no valid address or number does.
 #[must_use]
-#[doc(alias = "remove_invisible")]
 pub fn visible(text: &str) -> String {
     let is_visible = |character: &char| {
         !matches!(character, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}'

@@ -22,7 +22,6 @@ use bytes::{Buf, Bytes};
 
 /// Selects the stream that carries a message, so that bulk data never blocks a heartbeat.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-#[doc(alias = "StreamClass")]
 pub enum Class {
     /// Votes, heartbeats, decisions: small and urgent.
     Control,
@@ -73,7 +72,6 @@ pub trait Wire: Sized {
     const KINDS: &'static [&'static str] = &[];
 
     /// The format version that introduced this value's kind.
-    #[doc(alias = "since_version")]
     fn since(&self) -> u8;
 
     /// The class of stream that carries this value.
@@ -265,7 +263,6 @@ const COPIED_BYTES_MAX: usize = 4 << 10;
 /// in one buffer, copy each of them instead of calling this.
 #[inline]
 #[must_use]
-#[doc(alias = "detach_payload")]
 pub fn kept(payload: &Bytes) -> Bytes {
     match payload.len() > COPIED_BYTES_MAX {
         true => payload.clone(),

@@ -3,7 +3,6 @@
 use std::{fmt, process::ExitCode};
 
 /// Success.
-#[doc(alias = "SUCCESS")]
 pub const DONE: u8 = 0;
 /// A run failed, a check found a violation, or a log is damaged.
 pub const FAILED: u8 = 1;
@@ -32,13 +31,11 @@ pub fn refusal(message: impl Into<String>) -> anyhow::Error {
 }
 
 /// Turns any error into a [`Refusal`], with its causes in the one line.
-#[doc(alias = "into_refusal")]
 pub fn refused(error: impl Into<anyhow::Error>) -> anyhow::Error {
     refusal(one_line(&error.into()))
 }
 
 /// An error and its causes in one line.
-#[doc(alias = "format_error_chain")]
 pub fn one_line(error: &anyhow::Error) -> String {
     let mut messages: Vec<String> = Vec::new();
     for cause in error.chain() {
@@ -52,7 +49,6 @@ pub fn one_line(error: &anyhow::Error) -> String {
 }
 
 /// Prints an error, if there is one, flushes a node's log, and returns the exit status.
-#[doc(alias = "report_exit_code")]
 pub fn status(result: anyhow::Result<u8>) -> ExitCode {
     let status = match result {
         Ok(status) => ExitCode::from(status),

@@ -247,7 +247,6 @@ impl Handler {
 ///
 /// # Errors
 /// If the signals cannot be handled.
-#[doc(alias = "run_with_stop_flag")]
 pub fn stoppable<T>(work: impl FnOnce(&AtomicBool) -> T) -> anyhow::Result<T> {
     let stop_requested = Arc::new(AtomicBool::new(false));
     let runtime = background_runtime()?;
@@ -266,7 +265,6 @@ pub fn stoppable<T>(work: impl FnOnce(&AtomicBool) -> T) -> anyhow::Result<T> {
 ///
 /// # Errors
 /// When the computation panics, or no thread can be started.
-#[doc(alias = "run_on_thread")]
 pub async fn computed<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> anyhow::Result<T> {

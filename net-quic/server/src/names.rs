@@ -1,7 +1,6 @@
 //! Matches the names that people type against known names.
 
 /// The entry of `known_names` that a word means, exactly or in another common spelling.
-#[doc(alias = "find_known_name")]
 pub fn known<'a>(word: &str, known_names: &[&'a str]) -> Option<&'a str> {
     let exact_match = known_names.iter().find(|name| **name == word);
     let find_similar = || known_names.iter().find(|name| normalize(name) == normalize(word));
@@ -21,7 +20,6 @@ fn normalize(name: &str) -> String {
 }
 
 /// `; did you mean …?` when a word is similar to a known one; otherwise empty.
-#[doc(alias = "did_you_mean")]
 pub fn meant<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> String {
     let word = word.to_lowercase();
     let with_distance =

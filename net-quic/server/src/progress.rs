@@ -47,7 +47,6 @@ impl Progress {
     }
 
     /// Updates the position and a short message.
-    #[doc(alias = "set_position")]
     pub fn at(&mut self, position: u64, message: &str) {
         match &self.bar {
             Some(bar) => {

@@ -117,7 +117,6 @@ fn watch_parent(parent_pid: u32) -> anyhow::Result<()> {
 
 /// Sets the process name to the program's, so that `pgrep` finds it. The parent starts it as
 /// `/proc/self/exe`, so the kernel would call it `exe`.
-#[doc(alias = "set_process_name")]
 pub fn take_name() {
     let program = env::args_os().next().unwrap_or_default();
     if let Some(name) = Path::new(&program).file_name() {

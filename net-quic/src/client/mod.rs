@@ -310,7 +310,6 @@ impl Client {
 
     /// The node after `node` in ID order, wrapping around.
     #[must_use]
-    #[doc(alias = "next_node")]
     pub fn after(&self, node: NodeId) -> NodeId {
         self.directory().next_node(node)
     }

@@ -72,7 +72,6 @@ pub struct SessionOptions {
     ///
     /// The wait is also 700 ms while no node has reported an elected leader. It doubles after each
     /// attempt without a response, and ends early when another node reports a new leader.
-    #[doc(alias = "attempt_timeout")]
     pub attempt: Option<Duration>,
 }
 
@@ -85,7 +84,6 @@ impl SessionOptions {
 
     /// Sets the timeout of one attempt.
     #[must_use]
-    #[doc(alias = "with_attempt_timeout")]
     pub const fn with_attempt(mut self, attempt_timeout: Duration) -> Self {
         self.attempt = Some(attempt_timeout);
         self
@@ -110,7 +108,6 @@ pub enum SessionError {
          `Session::repeat` if the service deduplicates calls, and otherwise check for its effects \
          first"
     )]
-    #[doc(alias = "OutcomeUnknown")]
     Unknown,
     /// The call was executed, but its result exceeds the response size limit. It is not retried,
     /// because the result would be just as large. Request less data per call.
@@ -147,7 +144,6 @@ impl SessionError {
     /// assert!(SessionError::Refused(Refusal::SessionExpired).is_unknown());
     /// ```
     #[must_use]
-    #[doc(alias = "may_have_executed")]
     pub const fn is_unknown(&self) -> bool {
         matches!(
             self,

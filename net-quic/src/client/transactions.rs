@@ -65,7 +65,6 @@ pub enum TransactionError {
     #[error(
         "the transaction was not started: its participants must be distinct nodes of this cluster"
     )]
-    #[doc(alias = "InvalidParticipants")]
     Participants,
     /// The transaction was not started. After [`Refusal::Busy`], retry later;
     /// [`Refusal::NotLeader`] names the coordinator.
@@ -77,7 +76,6 @@ pub enum TransactionError {
     /// The transaction may be committed, aborted or still running. Submit the same work again with
     /// the same idempotency key.
     #[error("{0}: submit the same work again, with the same idempotency key")]
-    #[doc(alias = "OutcomeUnknown")]
     Unknown(CallError),
 }
 
@@ -85,7 +83,6 @@ impl TransactionError {
     /// Whether the work may have been committed, or may still be. If false, this attempt definitely
     /// has no effect.
     #[must_use]
-    #[doc(alias = "may_have_committed")]
     pub const fn is_unknown(&self) -> bool {
         matches!(self, Self::Unknown(_))
     }

@@ -62,7 +62,6 @@ impl TypedCallError {
     /// Whether the command may have been applied, or may still be. If false, it definitely was not,
     /// and can safely be sent again.
     #[must_use]
-    #[doc(alias = "may_have_executed")]
     pub const fn is_unknown(&self) -> bool {
         match self {
             Self::Session(error) => error.is_unknown(),

@@ -45,7 +45,6 @@ pub enum JoinError {
          remove it (`Client::ensure`) and join under a node ID that the \
          cluster has never had"
     )]
-    #[doc(alias = "InitialMember")]
     Founder {
         /// The node's ID.
         node: NodeId,

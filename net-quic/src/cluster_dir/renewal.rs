@@ -279,7 +279,6 @@ impl ClusterDir {
     ///
     /// # Panics
     /// Outside a tokio runtime.
-    #[doc(alias = "watch_certificates")]
     pub fn keep_renewed<A: Runnable>(&self, node: &RunningNode<A>) {
         let (expiry, owner) = node.certificate_reload_handles();
         let (cluster, role) = (self.clone(), Role::Node(node.id()));

@@ -49,7 +49,6 @@ pub enum StartError {
          a membership change",
         dir.display()
     )]
-    #[doc(alias = "InitialMembersMismatch")]
     OtherFounders {
         /// The data directory.
         dir: PathBuf,
@@ -151,7 +150,6 @@ pub enum StartError {
         file.display(),
         group.0
     )]
-    #[doc(alias = "MissingBootstrapFile")]
     NoFounding {
         /// The group.
         group: GroupId,
@@ -166,7 +164,6 @@ pub enum StartError {
         groups.len(),
         groups.first().map_or(0, |group| group.0)
     )]
-    #[doc(alias = "MultipleGroups")]
     MoreGroups {
         /// The data directory.
         dir: PathBuf,
@@ -176,7 +173,6 @@ pub enum StartError {
     /// Group 0 cannot be removed from a host and added again, because its messages name no replica.
     /// Also returned for the reserved group ID 2³² - 1.
     #[error("group {} cannot be removed from a node: remove the node's data directory instead", group.0)]
-    #[doc(alias = "GroupNotRemovable")]
     Permanent {
         /// The group.
         group: GroupId,
@@ -189,7 +185,6 @@ pub enum StartError {
          and then remove the group",
         group.0
     )]
-    #[doc(alias = "UnwrittenRecords")]
     Unwritten {
         /// The group.
         group: GroupId,

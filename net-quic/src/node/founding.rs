@@ -326,7 +326,6 @@ pub fn check(dir: &Path, protocol: &str, initial_members: &Members) -> Result<()
 ///
 /// # Errors
 /// If the directory cannot be read or written.
-#[doc(alias = "set_initial_disks")]
 pub fn name_disks(dir: &Path, disks: &BTreeMap<NodeId, DiskId>) -> Result<(), StartError> {
     let mut bootstrap_record = Founding::read(&RealFileSystem, dir)?.unwrap_or_default();
     let previous_record = bootstrap_record.clone();

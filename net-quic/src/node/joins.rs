@@ -29,11 +29,9 @@ const FILE_BYTES_MAX: u64 = 4 << 10;
 /// members: see [`Management`](consensus_core::runtime::Management). A new member starts as a
 /// learner, and votes once the log promotes it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[doc(alias = "JoinMode")]
 pub enum Joins {
     /// The node is an initial member.
     #[default]
-    #[doc(alias = "InitialMember")]
     Founds,
     /// The group has never had a node with this ID. The node may start before the group adds it.
     New,
@@ -45,7 +43,6 @@ pub enum Joins {
     ///
     /// The node neither votes nor serves before its log has that entry, and until then only peers
     /// that have the entry accept its connections.
-    #[doc(alias = "Readmitted")]
     Again(Index),
 }
 

@@ -22,7 +22,6 @@ impl<A: Runnable> RunningNode<A> {
     /// # }
     /// ```
     #[must_use]
-    #[doc(alias = "watch_membership")]
     pub fn group_changes(&self) -> watch::Receiver<Option<Arc<Group>>> {
         self.running.group()
     }

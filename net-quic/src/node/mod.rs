@@ -246,7 +246,6 @@ impl<A: Runnable> RunningNode<A> {
 
     /// What recovery found and repaired when the log was opened.
     #[must_use]
-    #[doc(alias = "recovery_report")]
     pub const fn report(&self) -> &wal::Report {
         &self.recovery_report
     }
@@ -285,7 +284,6 @@ impl<A: Runnable> RunningNode<A> {
     /// The group's membership as this node knows it. `None` until it is known, and for contracts
     /// without a membership. See also [`group_changes`](Self::group_changes).
     #[must_use]
-    #[doc(alias = "membership")]
     pub fn group(&self) -> Option<Arc<Group>> {
         self.running.group().borrow().clone()
     }
@@ -317,7 +315,6 @@ impl<A: Runnable> RunningNode<A> {
     /// groups over which it spreads its keys. Nodes that have different values under `name` ignore
     /// each other in all groups, and both log the setting. Nodes without it are not compared.
     /// The node has been running without the setting until this call.
-    #[doc(alias = "declare_cluster_setting")]
     pub fn require_equal(&self, name: &str, value: &str) {
         self.endpoint.require_equal(name, value);
     }

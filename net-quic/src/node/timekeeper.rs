@@ -22,7 +22,6 @@ impl<A: LogProtocol> ReplicaNode<A> {
     ///
     /// # Panics
     /// Outside a tokio runtime.
-    #[doc(alias = "start_clock")]
     pub fn keep_time(
         &self,
         period: Duration,

@@ -35,7 +35,6 @@ impl<A: Runnable> RunningNode<A> {
     /// Sets [`Options::calls_open`](consensus_core::runtime::Options::calls_open), the maximum
     /// number of requests in flight. Further requests are rejected as busy, but those already in
     /// flight continue.
-    #[doc(alias = "set_open_calls_max")]
     pub fn set_calls_open(&self, open_calls_max: usize) {
         self.running.set_calls_open(open_calls_max);
     }

@@ -219,7 +219,6 @@ impl ClusterCa {
     ///
     /// # Errors
     /// If a certificate or CRL cannot be parsed, or the system's random number generator fails.
-    #[doc(alias = "extend_crl")]
     pub fn revoke_more(
         &self,
         to_revoke: &[&CertificateDer<'_>],

@@ -44,7 +44,6 @@ impl fmt::Display for Role {
 
 /// The identity that a certificate asserts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[doc(alias = "CertificateInfo")]
 pub struct Name {
     /// The cluster.
     pub cluster: ClusterId,
@@ -302,14 +301,12 @@ impl Identity {
 
     /// The trusted CAs.
     #[must_use]
-    #[doc(alias = "root_certificates")]
     pub fn trust(&self) -> &[CertificateDer<'static>] {
         &self.trust
     }
 
     /// Replaces the trusted CAs.
     #[must_use]
-    #[doc(alias = "with_root_certificates")]
     pub fn trusting(mut self, trust: Vec<CertificateDer<'static>>) -> Self {
         if let Some(expiry) = chain_expiry(&self.chain, &trust) {
             self.name.not_after = expiry;
@@ -320,7 +317,6 @@ impl Identity {
 
     /// The certificate revocation lists (CRLs).
     #[must_use]
-    #[doc(alias = "crls")]
     pub fn revoked(&self) -> &[CertificateRevocationListDer<'static>] {
         &self.crls
     }
@@ -330,7 +326,6 @@ impl Identity {
     /// also match certificates of other CAs, so that a new CA can revoke certificates that the old
     /// one issued.
     #[must_use]
-    #[doc(alias = "with_crls")]
     pub fn revoking(mut self, crls: Vec<CertificateRevocationListDer<'static>>) -> Self {
         self.crls = crls;
         self

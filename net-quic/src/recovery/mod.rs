@@ -94,7 +94,6 @@ pub enum RecoveryError {
         dir.display(),
         groups.len()
     )]
-    #[doc(alias = "MultipleGroups")]
     MoreGroups {
         /// The directory.
         dir: PathBuf,
@@ -115,7 +114,6 @@ pub enum RecoveryError {
         "the state has applied a log up to entry {0}, so it cannot seed a new log: take a backup \
          of its group, and create the new cluster from it with `create_cluster`"
     )]
-    #[doc(alias = "StateHasAppliedEntries")]
     HasLog(Index),
     /// The snapshot is not self-contained, such as a checkpoint; see [`RecoveryOptions::with_state`].
     #[error(
@@ -134,7 +132,6 @@ pub enum RecoveryError {
     },
     /// The caller cancelled the recovery; see [`RecoveryOptions::with_cancellation`].
     #[error("stopped: no cluster was created")]
-    #[doc(alias = "Cancelled")]
     Stopped,
     /// An I/O operation failed.
     #[error("{operation} {} failed: {source}", file.display())]

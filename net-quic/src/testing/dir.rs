@@ -132,7 +132,6 @@ impl TestDir {
 
     /// A path beside the cluster's directory, for example for a backup. It is removed with it.
     #[must_use]
-    #[doc(alias = "scratch_path")]
     pub fn scratch(&self, name: &str) -> PathBuf {
         self.temp_dir.path().join(name)
     }
@@ -142,7 +141,6 @@ impl TestDir {
     /// # Panics
     /// If its certificate cannot be read.
     #[must_use]
-    #[doc(alias = "settings_with_small_segments")]
     pub fn small_settings<A: Runnable>(&self, node: NodeId) -> Settings<A> {
         let settings = self.settings(node);
         let mut settings =

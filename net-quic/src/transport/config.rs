@@ -66,12 +66,10 @@ pub struct Limits {
     /// A connection is closed after this long without a packet. Default 5 s.
     pub idle_timeout: Duration,
     /// The keep-alive interval, capped at a third of the idle timeout. Default 1.5 s.
-    #[doc(alias = "keep_alive_interval")]
     pub keep_alive: Duration,
     /// The maximum age of a connection. It is replaced at a random time in the last quarter,
     /// because TLS checks certificates only during a handshake. `Duration::MAX` disables this.
     /// Default 1 h.
-    #[doc(alias = "connection_age_max")]
     pub connection_age: Duration,
     /// The receive window of a client's connection, and of any connection before it is
     /// authenticated, in bytes. Default 4 MiB. Between nodes, seven times the
@@ -95,23 +93,18 @@ pub struct Limits {
     pub initial_rtt: Duration,
     /// With this many handshakes in progress, new connections must first validate their address.
     /// Default 16.
-    #[doc(alias = "address_validation_threshold")]
     pub handshakes_unvalidated: usize,
     /// The most handshakes in progress. Further connections are rejected. Default 64.
-    #[doc(alias = "handshakes_max")]
     pub handshakes: usize,
     /// The most handshakes in progress from one IPv4 address or /64 IPv6 network, so that one
     /// attacker cannot take all slots. Default 32.
-    #[doc(alias = "handshakes_per_address_max")]
     pub handshakes_from_one: usize,
     /// The most concurrent client connections. Default 1024.
     ///
     /// For thousands of clients, also raise `net.core.rmem_max` to 4 MiB.
-    #[doc(alias = "clients_max")]
     pub clients: usize,
     /// The most concurrent client connections per certificate, so that a client that leaks
     /// connections cannot lock out the others. Default 512.
-    #[doc(alias = "clients_per_certificate_max")]
     pub clients_of_one: usize,
     /// The most requests in flight on one client connection. At the limit, the node stops reading
     /// from it. On a host the groups share the limit: a group that holds as many slots as remain
@@ -119,7 +112,6 @@ pub struct Limits {
     ///
     /// The node buffers all their results until they are sent, which takes 4 GiB if each is 1 MiB.
     /// Lower the limit if clients read many large values concurrently.
-    #[doc(alias = "calls_in_flight_max")]
     pub calls: usize,
     /// The initial and the longest pause between attempts to dial a peer. The pause doubles after
     /// each failure, and is randomly shortened by up to half. Default 20 ms to 1 s.
@@ -128,7 +120,6 @@ pub struct Limits {
     /// groups that can readmit a wiped node as a learner. Default false. A
     /// [`Host`](crate::node::Host) accepts the connection either way, because each of its groups
     /// checks its own senders.
-    #[doc(alias = "allow_disk_change")]
     pub other_disk: bool,
     /// The supported wire versions. Default [`WIRE_VERSIONS`].
     pub versions: RangeInclusive<u8>,

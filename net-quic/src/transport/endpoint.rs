@@ -407,7 +407,6 @@ impl Endpoint {
 
     /// Registers `inbound` as the handler for messages of `group`, and returns the sending side.
     /// Frames for a group without a handler are dropped and counted.
-    #[doc(alias = "register_group")]
     pub fn peers<M: Wire + Send + 'static>(
         &self,
         group: GroupId,
@@ -512,14 +511,12 @@ impl Endpoint {
 
     /// The remaining validity of this node's certificate. Zero if it has expired.
     #[must_use]
-    #[doc(alias = "certificate_expires_in")]
     pub fn certificate_expires(&self) -> Duration {
         self.shared.certificate_expires_in()
     }
 
     /// The nodes that are currently connected.
     #[must_use]
-    #[doc(alias = "connected_nodes")]
     pub fn connected(&self) -> Vec<NodeId> {
         self.shared.connected()
     }

@@ -11,7 +11,6 @@ pub struct Unsettled {
     /// The transaction ID.
     pub transaction: Transaction,
     /// Why the outcome is not confirmed.
-    #[doc(alias = "discrepancy")]
     pub why: Discrepancy,
 }
 
@@ -40,7 +39,6 @@ pub enum Discrepancy {
     /// The database has committed the transaction, but this participant's log does not know it.
     /// Either an operator committed it before the vote and all other participants aborted it, or
     /// the log is an older copy and it is committed everywhere.
-    #[doc(alias = "UnknownToLog")]
     Unknown,
     /// The transaction is prepared, and so old that this participant may have committed and
     /// forgotten it.
@@ -53,7 +51,6 @@ pub enum Discrepancy {
 impl Discrepancy {
     /// The protocol's decision, if it is known.
     #[must_use]
-    #[doc(alias = "decided_outcome")]
     pub const fn decided(self) -> Option<Outcome> {
         match self {
             Self::Missing | Self::Lost | Self::LostAndOlder | Self::Unproven => {

@@ -87,7 +87,6 @@ pub struct Settings {
     /// The size of each of two connection pools: one for work, and one for commits and rollbacks.
     /// With separate pools, a decision never queues behind work that waits for its locks. Up to as
     /// many further connections hold prepared transactions. At least 1. Default: 8.
-    #[doc(alias = "connections_per_pool")]
     pub connections: usize,
     /// How long work waits for a lock before it fails, rounded up to whole seconds. Only this
     /// timeout breaks a deadlock that spans databases. Default: 1 s.
@@ -98,7 +97,6 @@ pub struct Settings {
     pub statement_timeout: Duration,
     /// The interval at which the participant reconciles the database's prepared transactions with
     /// its own state. Default: 5 s.
-    #[doc(alias = "sweep_interval")]
     pub sweep: Duration,
     /// The isolation level of the work. Default: [`Isolation::Serializable`].
     pub isolation: Isolation,
@@ -215,7 +213,6 @@ pub enum MysqlError {
     Database(#[from] mysql_async::Error),
     /// The database did not respond within twice the statement timeout.
     #[error("the database does not respond")]
-    #[doc(alias = "ResponseTimeout")]
     Silent,
     /// The connection names no database.
     #[error(
@@ -233,10 +230,8 @@ pub enum MysqlError {
         /// The current value.
         value: String,
         /// The possible consequence.
-        #[doc(alias = "consequence")]
         because: &'static str,
         /// The required value.
-        #[doc(alias = "required_value")]
         wanted: &'static str,
     },
     /// The server belongs to a Galera cluster, which does not replicate XA transactions.
@@ -260,7 +255,6 @@ pub enum MysqlError {
         "the role may not list prepared transactions ({0}): \
          GRANT XA_RECOVER_ADMIN ON *.* TO the role that the URL names"
     )]
-    #[doc(alias = "MissingXaRecoverPrivilege")]
     MayNotRecover(String),
     /// The table that proves outcomes is unusable, or is missing and cannot be created.
     #[error(
@@ -270,7 +264,6 @@ pub enum MysqlError {
         /// The server's error message.
         why: String,
         /// The statement that creates the table.
-        #[doc(alias = "create_table_sql")]
         make: &'static str,
     },
     /// The database has tables whose changes cannot be rolled back.
@@ -285,14 +278,12 @@ pub enum MysqlError {
         "the server does not say how many rows the work has written (SHOW SESSION STATUS has no \
          Handler_write, Handler_update or Handler_delete): connect to the server itself"
     )]
-    #[doc(alias = "RowCountersMissing")]
     Uncounted,
     /// The server's response leaves open whether it has prepared the transaction.
     #[error("the server does not know whether the transaction is prepared: {0}")]
     Undecided(String),
     /// The named field of [`Settings`] is below one millisecond.
     #[error("the setting {0} must be at least a millisecond")]
-    #[doc(alias = "SettingTooShort")]
     TooShort(&'static str),
 }
 

@@ -106,7 +106,6 @@ pub struct Settings {
     pub statement_timeout: Duration,
     /// The interval at which the participant reconciles the database's prepared transactions with
     /// its own state. Default: 5 s.
-    #[doc(alias = "sweep_interval")]
     pub sweep: Duration,
 }
 
@@ -209,14 +208,12 @@ pub enum PostgresError {
     Database(#[from] tokio_postgres::Error),
     /// The database did not respond within twice the statement timeout.
     #[error("the database does not respond")]
-    #[doc(alias = "Unresponsive")]
     Silent,
     /// The server has prepared transactions disabled.
     #[error(
         "the server prepares no transactions: set max_prepared_transactions in its postgresql.conf \
          to at least the number of transactions that may be in flight, and restart it"
     )]
-    #[doc(alias = "PreparedTransactionsDisabled")]
     PreparesNothing,
     /// The server does not flush its writes to disk.
     #[error(
@@ -242,7 +239,6 @@ pub enum PostgresError {
         "{0} transactions are prepared that a participant of this cluster has named without its node: start it by \
          `start` once more, and by `start_as` when `Watch::prepared` lists none"
     )]
-    #[doc(alias = "OrphanedTransactions")]
     PreparedByStart(u64),
     /// This participant previously ran under this node ID, and is now started without one or with
     /// another.
@@ -265,7 +261,6 @@ pub enum PostgresError {
         "the role cannot use the table {0}, which proves its earlier commits: grant it SELECT, INSERT and DELETE \
          there, and let its search_path begin with the schema of that table"
     )]
-    #[doc(alias = "MarkerTableInaccessible")]
     ProofsOutOfReach(String),
     /// The named field of [`Settings`] is below one millisecond.
     #[error("the setting {0} must be at least a millisecond")]

@@ -25,7 +25,6 @@ impl Watch {
     /// Commits of the first release that this run assumed to be applied, as that release did,
     /// because they left no proof. Only the first start after an upgrade finds any.
     #[must_use]
-    #[doc(alias = "assumed_commits")]
     pub fn taken_over(&self) -> Vec<Transaction> {
         self.0.assumed_commits()
     }
@@ -92,7 +91,6 @@ impl Postgres {
     ///
     /// # Panics
     /// Panics if called outside a tokio runtime.
-    #[doc(alias = "start_as_node_with_tls")]
     pub async fn start_as_with<W, T>(
         node: NodeId,
         settings: Settings,

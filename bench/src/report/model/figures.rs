@@ -134,7 +134,6 @@ pub struct Site {
 
 /// The minimum latency of a single commit: the sum of its parts, each measured in the same run.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
-#[doc(alias = "LatencyLowerBound")]
 pub struct Floor {
     /// Round trips in sequence, the client's included.
     pub round_trips: u64,
@@ -145,7 +144,6 @@ pub struct Floor {
     /// Duration of one disk write, median.
     pub sync_us: f64,
     /// The sum.
-    #[doc(alias = "lower_bound_us")]
     pub least_us: f64,
     /// Median response time of writes divided by the sum.
     pub ratio: f64,

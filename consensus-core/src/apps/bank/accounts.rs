@@ -19,7 +19,6 @@ pub trait Resource {
     /// Prepares `work`. The vote may be cast immediately, or later when the locks become free.
     fn prepare(&mut self, transaction: Transaction, work: Bytes, votes: &mut Votes);
     /// Reacquires the locks of an in-doubt transaction that was prepared before a restart.
-    #[doc(alias = "recover_prepared")]
     fn recovered(&mut self, transaction: Transaction, redo: Bytes);
     /// Applies a committed transaction. Idempotent.
     fn commit(&mut self, transaction: Transaction, redo: Bytes, votes: &mut Votes);

@@ -107,7 +107,6 @@ pub mod refusal {
     /// An older transaction preempted this one's locks.
     pub const WOUNDED: &[u8] = b"wounded";
     /// The balance would become negative.
-    #[doc(alias = "INSUFFICIENT_FUNDS")]
     pub const FUNDS: &[u8] = b"insufficient funds";
     /// The balance would overflow.
     pub const OVERFLOW: &[u8] = b"the balance would overflow";

@@ -328,7 +328,6 @@ const ENTRY_OVERHEAD_BYTES_MAX: usize = 3 * 10;
 /// A snapshot of a [`KeyValue`]. A chunk consists of whole partitions and ends once it reaches 64
 /// KiB. Each partition is dropped once it has been read.
 #[derive(Debug)]
-#[doc(alias = "KeyValueSnapshot")]
 pub struct Frozen(vec::IntoIter<Arc<Partition>>);
 
 impl Iterator for Frozen {

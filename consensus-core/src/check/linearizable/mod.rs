@@ -45,7 +45,6 @@ pub struct Report {
     /// Number of operations on keys, including those with an unknown outcome.
     pub operations: usize,
     /// Number of operations with an unknown outcome.
-    #[doc(alias = "unknown_outcome_count")]
     pub unknown: usize,
     /// Number of distinct keys.
     pub keys: usize,

@@ -40,10 +40,8 @@ pub enum Envelope {
         value: Bytes,
         /// The preceding writes, newest first, as version, node and call. The proposing node's own
         /// writes are omitted, because that node knows their outcome.
-        #[doc(alias = "earlier_writes")]
         earlier: Vec<(Version, (NodeId, Identity))>,
         /// The first version from which `earlier` is complete.
-        #[doc(alias = "complete_since")]
         since: Version,
     },
 }

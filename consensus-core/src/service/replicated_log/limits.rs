@@ -33,7 +33,6 @@ pub struct Limits {
     pub reads_anywhere: bool,
     /// A snapshot is taken once this many bytes of commands have been applied since the last one.
     /// Default: 0, which disables automatic snapshots, for drivers that cannot store them.
-    #[doc(alias = "snapshot_interval_bytes")]
     pub snapshot_bytes: usize,
     /// A snapshot also waits until the applied bytes reach this percentage of the last snapshot's
     /// size, if that is 1 MiB or more. This keeps the cost of snapshots proportional to the bytes
@@ -49,7 +48,6 @@ pub struct Limits {
     pub snapshot_growth_percent: u8,
     /// For simulations: leadership transfers and membership changes that the service requests on
     /// its own. Default: none.
-    #[doc(alias = "churn")]
     pub unrest: Churn,
 }
 

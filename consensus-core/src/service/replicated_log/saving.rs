@@ -125,7 +125,6 @@ impl<S: StateMachine + 'static> LogService<S> {
     }
 
     /// The state and the sessions as of [`applied`](Self::applied), in chunks.
-    #[doc(alias = "snapshot_chunks")]
     pub fn frozen(&self) -> impl Iterator<Item = Bytes> + Send + use<S> {
         self.header_chunk().chain(self.machine.snapshot())
     }

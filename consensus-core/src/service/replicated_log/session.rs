@@ -146,7 +146,6 @@ pub(super) struct SessionsSnapshot {
 
 impl Sessions {
     /// The maximum number of calls that one client may have in flight.
-    #[doc(alias = "CALLS_IN_FLIGHT_MAX")]
     pub const WINDOW: usize = 64;
 
     /// The maximum total size of a session's cached results, excluding the newest. A retry of a
@@ -219,7 +218,6 @@ impl Sessions {
     /// Executes the command at `index` unless it is a duplicate. `result` must be empty, and
     /// afterwards holds the output of `execute` or the cached result.
     #[inline]
-    #[doc(alias = "execute_once")]
     pub fn once(
         &mut self,
         index: Index,

@@ -54,10 +54,8 @@ pub enum Operation {
         /// From 1 to the number of shards.
         shard: NodeId,
         /// The last key of the previous page; `None` for the first page.
-        #[doc(alias = "after_key")]
         after: Option<Bytes>,
         /// The approximate page size in bytes. A page has at least one key if any remain.
-        #[doc(alias = "page_bytes")]
         bytes: u32,
     },
 }
@@ -229,7 +227,6 @@ pub enum Outcome {
         /// The transaction that made it.
         cut: Transaction,
         /// The number of shards.
-        #[doc(alias = "shard_count")]
         shards: u32,
     },
     /// The next keys of a scan, including deleted ones. Empty at the end of the shard.
@@ -252,12 +249,10 @@ codec! {
 /// The reasons of [`Outcome::Refused`].
 pub mod refusal {
     /// A key's version differs from that in [`Step::Expect`](super::Step::Expect).
-    #[doc(alias = "VERSION_MISMATCH")]
     pub const CHANGED: &[u8] = b"changed";
     /// A number would fall below zero.
     pub const BELOW_ZERO: &[u8] = b"below zero";
     /// A value is not a decimal number, or the sum overflows.
-    #[doc(alias = "NOT_A_NUMBER")]
     pub const NO_NUMBER: &[u8] = b"no number";
     /// The client has sent a later call already.
     pub const OUTDATED: &[u8] = b"outdated";
@@ -269,7 +264,6 @@ pub mod refusal {
     /// shard.
     pub const TOO_LARGE: &[u8] = b"too large";
     /// The requested values together exceed the message size limit.
-    #[doc(alias = "RESPONSE_TOO_LARGE")]
     pub const TOO_LONG: &[u8] = b"too long: ask for less at a time";
 
     /// The cut could not be taken, or was lost. Start again with a new cut.

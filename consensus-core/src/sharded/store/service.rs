@@ -34,7 +34,6 @@ pub struct Limits {
     /// least 1. Default: 4,096. From a state of 1 MiB on, a checkpoint also waits until it makes
     /// 1.5 times its size of log obsolete (at most 64 MiB or its own size, whichever is larger). The
     /// shards' first such checkpoints are staggered.
-    #[doc(alias = "commits_per_checkpoint")]
     pub checkpoint_every: usize,
     /// How long a machine retries a client's call. Default: 10 s, enough for many elections. A
     /// [cut](super::Operation::Cut) holds a shard for at most half of this time.

@@ -24,7 +24,6 @@ use alloc::{collections::BTreeMap, vec::Vec};
 use core::time::Duration;
 
 /// The kinds that the simulator can inject. The other kinds need real sockets.
-#[doc(alias = "FAULT_KINDS")]
 pub const KINDS: &[FaultKind] = &[
     FaultKind::Drop,
     FaultKind::Dup,

@@ -260,7 +260,6 @@ impl<S: StateMachine + 'static> MachineTest<S> {
     /// # Panics
     /// If two replicas differ, with the entry, the nodes and how to replay the seed. Also if none
     /// were compared, because no command was applied on two replicas.
-    #[doc(alias = "check_seeds")]
     pub fn hold<A>(&self, seeds: Range<u64>) -> Outcome
     where
         A: Algorithm<Request = Request, Event = Event> + 'static,

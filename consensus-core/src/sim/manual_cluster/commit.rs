@@ -55,7 +55,6 @@ impl<A: CommitProtocol> Cluster<A> {
     }
 
     /// Node 1's response to the client that began a transaction with `token`.
-    #[doc(alias = "client_response")]
     pub fn answer(&mut self, token: u64) -> Option<(Outcome, AbortReason)> {
         self.node(1).events.iter().find_map(|event| match event {
             Event::Ended { token: ended_token, outcome, reason, .. } if ended_token.0 == token => {
@@ -85,7 +84,6 @@ impl<A: CommitProtocol> Cluster<A> {
 
 /// The first transaction of an incarnation of node 1.
 #[must_use]
-#[doc(alias = "first_transaction")]
 pub const fn first(boot: u32) -> Transaction {
     Transaction { coordinator: NodeId(1), boot: Boot(boot), sequence: 1 }
 }

@@ -27,13 +27,11 @@ type Envelope<M> = (u16, u16, M);
 pub struct Cluster<A: Algorithm> {
     nodes: BTreeMap<u16, Node<A>>,
     /// Messages in flight as (sender, receiver, message), in send order.
-    #[doc(alias = "messages_in_flight")]
     pub network: Vec<(u16, u16, A::Message)>,
     /// Whether [`sent`](Self::sent), [`events`](Self::events) and [`Node::sent_early`] are
     /// recorded. They keep the payloads alive.
     pub keeps_history: bool,
     /// Every message that was sent, whether or not it arrived.
-    #[doc(alias = "sent_messages")]
     pub sent: Vec<(u16, u16, A::Message)>,
     /// The events of all nodes and incarnations, in order.
     pub events: Vec<(u16, A::Event)>,
@@ -48,18 +46,14 @@ pub struct Cluster<A: Algorithm> {
     /// The safety properties that are checked after every step, if any.
     pub invariants: Option<A::Invariants>,
     /// Properties whose violations are ignored, so that a test can observe the consequences.
-    #[doc(alias = "ignored_properties")]
     pub overlooked: Vec<&'static str>,
     /// If set, violations are collected here instead of causing a panic.
     pub violations: Option<Vec<Violation>>,
     /// Atomic commit: nodes whose resources vote no.
-    #[doc(alias = "no_voters")]
     pub refusing: Vec<u16>,
     /// Atomic commit: nodes whose resources never report having applied an outcome.
-    #[doc(alias = "unacknowledging_nodes")]
     pub slow: Vec<u16>,
     /// Atomic commit: nodes whose resources do not vote.
-    #[doc(alias = "nonvoting_nodes")]
     pub silent: Vec<u16>,
     links: time::Links<A::Message>,
     timeout_policy: time::TimeoutPolicy,
@@ -234,7 +228,6 @@ impl<A: Algorithm> Cluster<A> {
     }
 
     /// Makes a request to the protocol at `node_id`.
-    #[doc(alias = "request")]
     pub fn ask(&mut self, node_id: u16, request: A::Request) {
         self.input(node_id, Input::Request(request));
     }
@@ -276,7 +269,6 @@ impl<A: Algorithm> Cluster<A> {
     }
 
     /// Delivers all messages, oldest first.
-    #[doc(alias = "deliver_all")]
     pub fn settle(&mut self) {
         self.settle_without(&[]);
     }

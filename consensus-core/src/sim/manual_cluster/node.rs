@@ -22,10 +22,8 @@ pub struct Node<A: Algorithm> {
     /// The pending timers, with the timeouts that the protocol asked for.
     pub timers: BTreeMap<A::Timer, RangeInclusive<Duration>>,
     /// The records before this one may be deleted.
-    #[doc(alias = "released_before_lsn")]
     pub released: Lsn,
     /// The number of steps in which this incarnation wrote records.
-    #[doc(alias = "write_count")]
     pub writes: usize,
     pub(super) deadlines: Timers<A::Timer>,
     pub(super) unsynced_records: Vec<A::Record>,
@@ -109,7 +107,6 @@ impl<A: Algorithm> Node<A> {
 
     /// The last LSN that the node has made durable.
     #[must_use]
-    #[doc(alias = "durable_lsn")]
     pub fn last(&self) -> Lsn {
         self.stepper.durable()
     }

@@ -12,24 +12,18 @@ use core::time::Duration;
 
 /// The cost of one transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[doc(alias = "Cost")]
 pub struct Bill {
     /// The outcome reported to the client.
     pub outcome: Option<Outcome>,
     /// Time until the coordinator decided and responded to the client.
-    #[doc(alias = "response_latency")]
     pub answered: Duration,
     /// Time until the last participant that voted yes learned the outcome.
-    #[doc(alias = "participant_latency")]
     pub known: Duration,
     /// Messages sent before that moment.
-    #[doc(alias = "messages_until_outcome_known")]
     pub messages_known: u64,
     /// Syncs completed when the client got its response.
-    #[doc(alias = "syncs_until_response")]
     pub writes_answered: u64,
     /// Each node's totals once the cluster is idle.
-    #[doc(alias = "counts_per_node")]
     pub counts: Vec<Counts>,
 }
 

@@ -11,7 +11,6 @@ use core::time::Duration;
 /// The total activity of a group without requests over a period.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
-#[doc(alias = "IdleCost")]
 pub struct Idle {
     /// Messages sent.
     pub messages: u64,
@@ -30,7 +29,6 @@ impl<O: Clone> Laboratory<O> {
     ///
     /// # Errors
     /// If the options are invalid, or an invariant is violated.
-    #[doc(alias = "measure_idle")]
     pub fn idle<A: Algorithm<Options = O>>(
         &self,
         prepare: Option<fn(&mut A)>,

@@ -23,23 +23,18 @@ use core::time::Duration;
 
 /// A cluster configuration for measurements.
 #[derive(Clone, Debug)]
-#[doc(alias = "MeasurementSetup")]
 pub struct Laboratory<O> {
     /// The number of nodes.
-    #[doc(alias = "node_count")]
     pub nodes: usize,
     /// The algorithm's options.
     pub options: O,
     /// One-way delay.
     pub delay: Duration,
     /// Duration of a sync. Zero makes disks free.
-    #[doc(alias = "sync_latency")]
     pub sync: Duration,
     /// How long a node collects inputs before it starts a batch. Zero means one batch per input.
-    #[doc(alias = "batch_delay")]
     pub gather: Duration,
     /// How long the cluster runs before the first request, to allow for elections.
-    #[doc(alias = "warmup_time")]
     pub settle: Duration,
 }
 
@@ -76,10 +71,8 @@ pub struct Cost {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Decision {
     /// The cost until the node that received the request learned the decision.
-    #[doc(alias = "cost_at_requester")]
     pub asked: Cost,
     /// The cost until every node learned it.
-    #[doc(alias = "cost_at_all_nodes")]
     pub everybody: Cost,
     /// Everything sent, written and synced for the decision until the cluster is idle. For a
     /// protocol that is never idle, as at `everybody`.
@@ -119,7 +112,6 @@ impl<O: Clone> Laboratory<O> {
     ///
     /// # Errors
     /// If the options are invalid, an invariant is violated, or nothing is decided within a minute.
-    #[doc(alias = "measure_decision")]
     pub fn decide<A: Algorithm<Options = O>>(
         &self,
         node: NodeId,
@@ -215,7 +207,6 @@ impl<O: Clone> Laboratory<O> {
 
 /// Proposers that compete for one decision.
 #[derive(Clone, Debug)]
-#[doc(alias = "ContentionSetup")]
 pub struct Duel<O> {
     /// The number of nodes, all of which are acceptors.
     pub nodes: usize,
@@ -226,19 +217,15 @@ pub struct Duel<O> {
     /// One-way delay, ±10 %.
     pub delay: Duration,
     /// Proposals start at random times within this many delays.
-    #[doc(alias = "start_window_in_delays")]
     pub spread: u64,
     /// A duel counts as undecided after this many delays.
-    #[doc(alias = "timeout_in_delays")]
     pub cutoff: u64,
 }
 
 /// The result of a duel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[doc(alias = "ContentionResult")]
 pub struct Verdict {
     /// When the first proposer learned the decision, or `None` if none did before the cutoff.
-    #[doc(alias = "decision_latency")]
     pub decided: Option<Duration>,
     /// The number of attempts: messages of the kind that starts one, divided by the number of
     /// peers.
@@ -252,7 +239,6 @@ impl<O: Clone> Duel<O> {
     ///
     /// # Errors
     /// If the options are invalid, or an invariant is violated.
-    #[doc(alias = "run")]
     pub fn fight<A: Algorithm<Options = O>>(
         &self,
         seed: u64,

@@ -29,7 +29,6 @@ const TIMEOUT_TURNS: u32 = 20;
 /// Counts of an operator's actions in a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
-#[doc(alias = "OperatorCounts")]
 pub struct Operated {
     /// Nodes that were added as learners.
     pub added: u64,

@@ -37,7 +37,6 @@ use bytes::Bytes;
 /// in a crash. After a restart, a commit counts only once it is delivered again or the resource's
 /// checkpoint is restored. An abort counts until the node is in doubt again or its disk is wiped.
 #[derive(Clone, Debug, Default)]
-#[doc(alias = "CommitVocabulary")]
 pub struct CommitWords {
     last_token: u64,
     /// The node at which each pending request waits.

@@ -57,7 +57,6 @@ impl<A: Algorithm, W: Words<A>> Corpus<A, W> {
     ///
     /// # Panics
     /// If the scenario passes despite the bug, or cannot be read.
-    #[doc(alias = "assert_detects")]
     pub fn catches(&self, name: &str, bug: &dyn fmt::Debug, plant: impl Fn(&mut A::Options)) {
         const PLANT_BUG_OPTION: &str = "planted";
         let file = self.scenario_path(name);

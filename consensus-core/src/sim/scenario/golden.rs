@@ -34,10 +34,8 @@ pub enum GoldenError {
         /// The first line that differs, counted from the line after `----`.
         line: usize,
         /// The expected line.
-        #[doc(alias = "expected")]
         was: String,
         /// The actual line.
-        #[doc(alias = "actual")]
         is: String,
     },
 }
@@ -47,7 +45,6 @@ pub enum GoldenError {
 ///
 /// # Errors
 /// If the file cannot be read, the scenario fails, or the transcript differs.
-#[doc(alias = "check_golden_file")]
 pub fn golden(
     file: &Path,
     should_update: bool,

@@ -6,7 +6,6 @@ use alloc::{string::String, vec::Vec};
 /// strings their `b`. Ballots become `round.node` (plus the boot number after a restart), instances
 /// `key@version`, transactions `coordinator:boot:sequence`, and terms and members plain numbers.
 #[must_use]
-#[doc(alias = "simplify_debug_text")]
 pub fn plain(text: &str) -> String {
     let text = strip_wrappers(text);
     let text = rewrite_structs(&text, "Ballot { round: ", |fields| {

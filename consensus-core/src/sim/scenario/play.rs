@@ -17,7 +17,6 @@ use core::fmt;
 
 /// A contract's scenario vocabulary: steps that make application requests, and expectations about
 /// events.
-#[doc(alias = "Vocabulary")]
 pub trait Words<A: Algorithm>: Default {
     /// The first words of its steps, for error messages.
     const STEPS: &'static str = "and the contract's own";
@@ -29,7 +28,6 @@ pub trait Words<A: Algorithm>: Default {
     /// Parses a step as an application request at a node. `None` if it is not one.
     fn request(&mut self, words: &[&str]) -> Option<Result<(NodeId, A::Request), String>>;
     /// Delivers an event to the application at `node`.
-    #[doc(alias = "on_event")]
     fn told(&mut self, node: NodeId, event: &A::Event);
     /// Requests that the applications make automatically in response to events.
     fn replies(&mut self) -> Vec<(NodeId, A::Request)> {
@@ -48,7 +46,6 @@ pub trait Words<A: Algorithm>: Default {
     /// Checks the words after `expect`. `None` if this contract does not know them.
     fn expect(&self, words: &[&str]) -> Option<Result<(), String>>;
     /// The number of pending requests.
-    #[doc(alias = "pending_request_count")]
     fn waiting(&self) -> usize;
 }
 
@@ -58,10 +55,8 @@ pub struct Transcript {
     /// The first comment line.
     pub title: String,
     /// The number of nodes.
-    #[doc(alias = "node_count")]
     pub nodes: u16,
     /// Every step and its consequences.
-    #[doc(alias = "events")]
     pub happenings: Vec<TraceEvent>,
 }
 
@@ -136,7 +131,6 @@ pub fn script(text: &str) -> &str {
 /// The lines of `text` that cannot be parsed, because they name unknown steps, options, message
 /// kinds or nodes. Nothing is run, so a scenario without such lines may still fail.
 #[must_use]
-#[doc(alias = "syntax_errors")]
 #[doc(hidden)]
 pub fn unreadable<A: Algorithm, W: Words<A>>(
     text: &str,

@@ -25,7 +25,6 @@ use bytes::Bytes;
 /// A value reported to a node counts until its disk is wiped, even across restarts. To check that a
 /// value survived a restart, use a new `read` and `expect newest`.
 #[derive(Clone, Debug, Default)]
-#[doc(alias = "RegisterVocabulary")]
 pub struct RegisterWords {
     last_token: u64,
     pending_requests: SortedMap<Token, NodeId>,

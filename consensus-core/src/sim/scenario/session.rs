@@ -114,7 +114,6 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
 
     /// The time until the next event, or `None` if there is none.
     #[must_use]
-    #[doc(alias = "time_until_next_event")]
     pub fn idle(&self) -> Option<Duration> {
         self.cluster.as_ref()?.time_until_next_event()
     }
@@ -130,7 +129,6 @@ impl<'a, A: Algorithm, W: Words<A>> Session<'a, A, W> {
 
     /// Whether the link from `from` to `to` is open.
     #[must_use]
-    #[doc(alias = "is_link_open")]
     pub fn is_open(&self, from: NodeId, to: NodeId) -> bool {
         let cluster = self.cluster.as_ref();
         cluster.is_some_and(|cluster| cluster.is_open(from, to))

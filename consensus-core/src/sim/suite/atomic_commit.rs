@@ -13,7 +13,6 @@ use bytes::Bytes;
 
 /// Counts a node's transactions: as `live_count`, those that it still coordinates; as `in_doubt_count`,
 /// those for which it has voted without knowing the outcome.
-#[doc(alias = "TransactionCounter")]
 pub type Count<A> = fn(&A) -> usize;
 
 const FIRST_TRANSACTION: Transaction = first(1);

@@ -18,7 +18,6 @@ const MIB: usize = 1 << 20;
 /// A leader that has offered a snapshot to a follower. The test plays the driver, which moves the
 /// bytes. The third node has no link to the follower.
 #[non_exhaustive]
-#[doc(alias = "SnapshotTransfer")]
 pub struct Transfer<A: LogProtocol> {
     /// The three nodes.
     pub cluster: Cluster<A>,
@@ -27,7 +26,6 @@ pub struct Transfer<A: LogProtocol> {
     /// The receiver, which has missed all commands.
     pub follower: u16,
     /// The snapshot that was offered first.
-    #[doc(alias = "first_snapshot")]
     pub first: Manifest,
 }
 

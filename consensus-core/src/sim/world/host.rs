@@ -47,7 +47,6 @@ impl<A: Algorithm> World<A> {
     /// # Panics
     /// If the algorithm declares no [timeout](Algorithm::timeouts) after which a node could be
     /// reported.
-    #[doc(alias = "enable_quiescence")]
     pub fn host(&mut self, prepare: fn(&mut A)) {
         let timeouts = A::timeouts(&self.options);
         self.enable_quiescence = Some(prepare);

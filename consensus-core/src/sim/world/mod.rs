@@ -60,27 +60,20 @@ pub(crate) mod purpose {
 #[derive(Clone, Debug)]
 pub struct WorldConfig {
     /// The network.
-    #[doc(alias = "network")]
     pub weather: NetworkConfig,
     /// Minimum duration of a sync, in nanoseconds.
-    #[doc(alias = "sync_latency_min_nanos")]
     pub sync_least: u64,
     /// Mean additional duration of a sync.
     pub sync_jitter: u64,
     /// Maximum number of concurrent syncs per node; at least one.
-    #[doc(alias = "concurrent_syncs_max")]
     pub sync_depth: u32,
     /// How long a node gathers inputs before it starts a batch, in nanoseconds; zero: one batch per input.
-    #[doc(alias = "batch_delay_nanos")]
     pub gather: u64,
     /// The number of records per segment, the unit of deletion.
-    #[doc(alias = "segment_records")]
     pub segment: u64,
     /// A node whose log has more records is asked to reclaim it; zero: never.
-    #[doc(alias = "retained_records_max")]
     pub reclaim: usize,
     /// Every message is encoded and decoded.
-    #[doc(alias = "encodes_messages")]
     pub wire: bool,
 }
 
@@ -137,7 +130,6 @@ pub struct Counts {
     /// Records written.
     pub records: u64,
     /// Records that were forced, or preceded a forced one in the same batch.
-    #[doc(alias = "forced_records")]
     pub forced: u64,
     /// The numbers of snapshots taken locally, and received from another node.
     pub snapshots: (u64, u64),
@@ -314,7 +306,6 @@ impl<A: Algorithm> World<A> {
 
     /// How many timers have expired so far, at all nodes.
     #[must_use]
-    #[doc(alias = "expired_timer_count")]
     pub const fn expired(&self) -> u64 {
         self.env.expired_timer_count
     }
@@ -335,7 +326,6 @@ impl<A: Algorithm> World<A> {
     }
 
     /// Undoes one [`cut`](Self::cut).
-    #[doc(alias = "heal")]
     pub fn mend(&mut self, from: NodeId, to: NodeId) {
         if let Some((from, to)) = self.link_indexes(from, to) {
             self.env.network.open(from, to);
@@ -343,7 +333,6 @@ impl<A: Algorithm> World<A> {
     }
 
     /// Messages from `from` to `to` take this much longer than the configured delay.
-    #[doc(alias = "set_extra_delay")]
     pub fn distance(&mut self, from: NodeId, to: NodeId, extra_delay: Duration) {
         if let Some((from, to)) = self.link_indexes(from, to) {
             self.env.network.set_extra_delay(from, to, extra_delay.as_nanos() as u64);
@@ -361,14 +350,12 @@ impl<A: Algorithm> World<A> {
 
     /// The number of messages of a kind that were sent, including those to self.
     #[must_use]
-    #[doc(alias = "sent_count_of_kind")]
     pub fn sent_of(&self, kind: &str) -> u64 {
         let kind_index = self.env.message_kinds.iter().position(|known_kind| *known_kind == kind);
         kind_index.map_or(0, |kind_index| self.env.sent_counts_by_kind[kind_index])
     }
 
     /// From now on services get no events; they are kept for [`take_told`](Self::take_told).
-    #[doc(alias = "record_events")]
     pub fn observe(&mut self) {
         self.env.delivers_events = false;
         self.recorded_events = Some(Vec::new());
@@ -376,7 +363,6 @@ impl<A: Algorithm> World<A> {
 
     /// Events since the last call. Only after [`observe`](Self::observe), as in a
     /// `measure::Laboratory`.
-    #[doc(alias = "take_events")]
     pub fn take_told(&mut self) -> Vec<(NodeId, A::Event)> {
         self.recorded_events.as_mut().map(core::mem::take).unwrap_or_default()
     }
@@ -405,7 +391,6 @@ impl<A: Algorithm> World<A> {
 
     /// The time of the next event.
     #[must_use]
-    #[doc(alias = "next_event_at")]
     pub fn next(&self) -> Option<Time> {
         self.env.next_event_at()
     }

@@ -84,7 +84,6 @@ impl Backup {
     ///
     /// # Errors
     /// The same as [`verify`](Self::verify).
-    #[doc(alias = "verify_in_dir")]
     pub fn in_folder(snapshot_dir: &Path, manifest: &Manifest) -> Result<Self, SnapshotError> {
         let file = snapshot_dir.join(super::file_name(manifest, super::COMPLETE_EXTENSION));
         let handle = File::open(&file).map_err(io_error("open", &file))?;

@@ -12,7 +12,6 @@ use std::{boxed::Box, path::PathBuf};
 
 /// A file that is written sequentially up to the manifest's size. The transfer is resumable: a
 /// sender that reconnects continues at [`offset`](Self::offset).
-#[doc(alias = "IncomingSnapshot")]
 pub struct Incoming {
     pub(super) manifest: Manifest,
     pub(super) file: Box<dyn LogFile>,
@@ -49,7 +48,6 @@ impl Incoming {
 
     /// Whether all bytes have been received.
     #[must_use]
-    #[doc(alias = "is_complete")]
     pub const fn is_whole(&self) -> bool {
         self.offset == self.manifest.size
     }

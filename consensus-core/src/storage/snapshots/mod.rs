@@ -96,7 +96,6 @@ pub struct SnapshotStore {
 /// While this exists, checkpoints do not retire the newest full snapshot; see
 /// [`SnapshotStore::retain_full`].
 #[derive(Debug)]
-#[doc(alias = "RetentionGuard")]
 pub struct Retained {
     _retainers: Arc<()>,
 }
@@ -302,7 +301,6 @@ impl SnapshotStore {
 
     /// The errors of the stored snapshots that failed verification.
     #[must_use]
-    #[doc(alias = "verification_errors")]
     pub fn damage(&self) -> Vec<SnapshotError> {
         let snapshots = self.lock();
         snapshots.values().filter_map(|stored| stored.manifest.clone().err()).collect()

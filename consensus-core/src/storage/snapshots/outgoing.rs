@@ -5,7 +5,6 @@ use crate::storage::wal::LogFile;
 use std::{boxed::Box, path::PathBuf, sync::Arc, vec, vec::Vec};
 
 /// A snapshot file that is being sent.
-#[doc(alias = "OutgoingSnapshot")]
 pub struct Outgoing {
     size: u64,
     file: Box<dyn LogFile>,

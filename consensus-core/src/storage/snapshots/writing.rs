@@ -17,7 +17,6 @@ impl SnapshotStore {
     /// # Errors
     /// On an I/O error. No partial file is left behind, even if `chunks` panics, and earlier
     /// snapshots are unaffected.
-    #[doc(alias = "store")]
     pub fn keep(
         &self,
         manifest: &Manifest,
@@ -32,7 +31,6 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// The same as [`keep`](Self::keep).
-    #[doc(alias = "store_while")]
     pub fn keep_while(
         &self,
         manifest: &Manifest,

@@ -151,7 +151,6 @@ pub struct Damage {
     pub what: String,
     /// The first unreadable record, if later write groups identify it. `None` if no record is lost,
     /// as with the identity file or an empty seal.
-    #[doc(alias = "first_lost_record")]
     pub lost: Option<(GroupId, Lsn)>,
 }
 

@@ -34,7 +34,6 @@ pub struct Inspection {
     /// The segments that could be read, oldest first.
     pub segments: Vec<SegmentReport>,
     /// The torn tail that opening the log would truncate.
-    #[doc(alias = "torn_tail")]
     pub torn: Option<TornTail>,
     /// Why the log cannot be opened, or `None` if it can. If there are several reasons, this is the
     /// first; each segment reports its own in [`SegmentReport::flaw`].
@@ -51,13 +50,10 @@ pub struct SegmentReport {
     /// The length of the file.
     pub bytes: u64,
     /// The offset at which the last intact write group ends.
-    #[doc(alias = "used_bytes")]
     pub used: u64,
     /// The number of intact write groups with records or releases. Each took one sync.
-    #[doc(alias = "write_group_count")]
     pub groups: u64,
     /// The number of seals, which are empty write groups.
-    #[doc(alias = "seal_count")]
     pub seals: u64,
     /// Whether a seal or a later segment proves that the last write group with records was synced.
     pub sealed: bool,
@@ -65,7 +61,6 @@ pub struct SegmentReport {
     pub records: BTreeMap<GroupId, Range>,
     /// The last release in the segment for each protocol group: records before this LSN are not
     /// needed.
-    #[doc(alias = "released_before")]
     pub released: BTreeMap<GroupId, Lsn>,
     /// The invalid data at which reading stopped, if any.
     pub flaw: Option<FlawReport>,
@@ -73,7 +68,6 @@ pub struct SegmentReport {
 
 /// The records of one protocol group in a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[doc(alias = "RecordRange")]
 pub struct Range {
     /// The first LSN.
     pub first: Lsn,
@@ -101,7 +95,6 @@ pub struct FlawReport {
 /// # Errors
 /// [`OpenError::NotFormatted`] if there is no log, or another error if the identity file cannot be
 /// read.
-#[doc(alias = "read_identity")]
 pub fn whose(dir: &Path) -> Result<(Identity, DiskId), OpenError> {
     let files = Files(&RealFileSystem);
     let stored_identity = read_identity(files, dir, &list_files(files, dir)?, None)?;

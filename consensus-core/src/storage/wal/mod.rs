@@ -164,16 +164,13 @@ pub struct Options {
     pub seal_after: Duration,
     /// Maximum delay before lazy records are written. Default 50 ms, which leaves time for the sync
     /// within the promised 100 ms.
-    #[doc(alias = "lazy_write_timeout")]
     pub lazy_within: Duration,
     /// A group that pins more segments than this is asked to reclaim. Default 4. A group whose live
     /// data needs that many is asked once its log is twice that size.
-    #[doc(alias = "pinned_segments_max")]
     pub reclaim_segments: usize,
     /// Bytes of zeros written ahead of the log while write groups are below 1/128 of this size.
     /// Default 1 MiB; zero disables it. Overwriting zeros saves the file system a metadata update at
     /// each sync.
-    #[doc(alias = "zero_ahead_bytes")]
     pub zero_ahead: u64,
 }
 

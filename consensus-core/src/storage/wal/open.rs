@@ -38,7 +38,6 @@ use std::{
 pub const LOST_AND_FOUND: &str = "lost+found";
 
 /// An open log and its recovered contents.
-#[doc(alias = "OpenedLog")]
 pub struct Opened {
     /// The log, ready for appends.
     pub wal: Wal,
@@ -63,7 +62,6 @@ impl Opened {
     /// The last durable LSN of `group`, even if that record is released. The next record follows
     /// it.
     #[must_use]
-    #[doc(alias = "durable_lsn")]
     pub fn durable(&self, group: GroupId) -> Lsn {
         self.durable_lsns.get(&group).copied().unwrap_or_default()
     }
@@ -71,18 +69,14 @@ impl Opened {
 
 /// A summary of the recovery that opening a log performed.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[doc(alias = "RecoveryReport")]
 pub struct Report {
     /// Segments that were read.
-    #[doc(alias = "segment_count")]
     pub segments: usize,
     /// The torn tail that was truncated. It was never acknowledged, with one undetectable
     /// exception: the last write group before a crash was acknowledged, and then corrupted before
     /// it was sealed.
-    #[doc(alias = "torn_tail")]
     pub torn: Option<TornTail>,
     /// Released segments whose deletion a crash had interrupted, and that were deleted now.
-    #[doc(alias = "leftover_segment_count")]
     pub leftovers: usize,
 }
 

@@ -14,7 +14,6 @@ use std::{
 
 /// The location of one record on disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[doc(alias = "RecordLocation")]
 #[doc(hidden)]
 pub struct RecordPlace {
     /// The protocol group that the record belongs to.
@@ -37,7 +36,6 @@ pub struct RecordPlace {
 ///
 /// # Errors
 /// The [`OpenError`] with which opening the log would fail.
-#[doc(alias = "record_locations")]
 #[doc(hidden)]
 pub fn places(dir: &Path) -> Result<Vec<RecordPlace>, OpenError> {
     places_on(&RealFileSystem, dir)
@@ -47,7 +45,6 @@ pub fn places(dir: &Path) -> Result<Vec<RecordPlace>, OpenError> {
 ///
 /// # Errors
 /// The same as [`places`].
-#[doc(alias = "record_locations_on")]
 #[doc(hidden)]
 pub fn places_on(files: &dyn FileSystem, dir: &Path) -> Result<Vec<RecordPlace>, OpenError> {
     let files = Files(files);

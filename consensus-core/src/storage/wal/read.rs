@@ -54,7 +54,6 @@ pub fn read_group(
 ///
 /// # Errors
 /// The same as [`read_group`].
-#[doc(alias = "read_groups_up_to_size")]
 #[doc(hidden)]
 pub fn read_short_groups(
     files: &dyn FileSystem,

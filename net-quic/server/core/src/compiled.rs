@@ -14,7 +14,6 @@ use net_quic::node::{self, Host, ReplicaSettings, RunningNode, Settings, StartEr
 use std::pin::Pin;
 
 /// The start of a node.
-#[doc(alias = "StartFuture")]
 pub type Starting<'a, A> = Pin<Box<dyn Future<Output = Result<RunningNode<A>, StartError>> + 'a>>;
 
 /// As [`node::start`].

@@ -22,7 +22,6 @@ pub enum Coordinator {
 impl Coordinator {
     /// The number of nodes in addition to the participants.
     #[must_use]
-    #[doc(alias = "extra_node_count")]
     pub const fn nodes(self) -> u16 {
         match self {
             Self::Together => 0,
@@ -33,7 +32,6 @@ impl Coordinator {
 
     /// Its name on command lines and in reports.
     #[must_use]
-    #[doc(alias = "as_str")]
     pub const fn word(self) -> &'static str {
         match self {
             Self::Together => "together",
@@ -59,7 +57,6 @@ pub struct LogChoices {
     pub election_timeout: Option<Duration>,
     /// For two-phase commit: the number of shards, each a Raft group on all nodes. If `None`, the
     /// nodes themselves are the participants.
-    #[doc(alias = "shard_count")]
     pub shards: Option<u16>,
 }
 
@@ -72,7 +69,6 @@ pub fn has_election_timeout(name: &str) -> bool {
 /// Visits the algorithm named `name` in `R`, with `participant_count` nodes numbered from 1 and the
 /// given coordinator placement. Returns false if there is no such algorithm, or it does not support
 /// the placement.
-#[doc(alias = "visit_with_placement")]
 pub fn placed_with<R: Registry>(
     name: &str,
     coordinator: Coordinator,

@@ -11,7 +11,6 @@ pub trait Visitor {
 /// A list of algorithms. [`Shipped`] lists those of this repository.
 pub trait Registry: 'static {
     /// Visits all algorithms, always in the same order.
-    #[doc(alias = "visit_all")]
     fn each(visitor: &mut impl Visitor);
 
     /// Their names.
@@ -21,7 +20,6 @@ pub trait Registry: 'static {
     }
 
     /// Visits the first algorithm called `name`. Returns false if there is none.
-    #[doc(alias = "visit_named")]
     fn named(name: &str, visitor: &mut impl Visitor) -> bool {
         let mut first_named = FirstNamed::new(name, visitor);
         Self::each(&mut first_named);
@@ -102,7 +100,6 @@ macro_rules! shipped_algorithms {
 /// The algorithms of this repository.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
-#[doc(alias = "BuiltinAlgorithms")]
 pub enum Shipped {}
 
 impl Registry for Shipped {

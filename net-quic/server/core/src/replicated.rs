@@ -15,7 +15,6 @@ use twophase::{ReplicatedCoordinator, TwoPhase};
 
 /// Two-phase commit over the group `G`: [`ReplicatedCoordinator`] under the name of [`TwoPhase`], with which reports compare
 /// it.
-#[doc(alias = "TwoPhaseOverGroup")]
 pub struct Over<G>(PhantomData<fn() -> G>);
 
 impl<G> Clone for Over<G> {

@@ -9,7 +9,6 @@ pub fn group_ids(group_count: u32) -> impl Iterator<Item = GroupId> {
 }
 
 /// The position in [`group_ids`] of the group that stores `key`.
-#[doc(alias = "group_index_of")]
 pub fn place_of(key: &[u8], group_count: usize) -> usize {
     let group_count = u16::try_from(group_count).unwrap_or(u16::MAX);
     usize::from(shard_of(key, group_count).0) - 1

@@ -11,7 +11,6 @@ use std::{path::PathBuf, str::FromStr};
 
 /// The addresses of a new cluster's nodes.
 #[derive(Args, Clone, Debug)]
-#[doc(alias = "NodeAddresses")]
 pub struct At {
     /// Node addresses, separated by commas, starting with node 1: IP addresses or host names, with
     /// ports
@@ -21,7 +20,6 @@ pub struct At {
 
 /// How an operator reaches a cluster of `consensus-node node`.
 #[derive(Args, Clone, Debug)]
-#[doc(alias = "ClusterAccessFlags")]
 pub struct Reach {
     /// The configuration file of any node
     #[arg(long, value_name = "FILE")]
@@ -80,7 +78,6 @@ pub struct ServiceNodes {
 
 /// The address of one of a service's nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[doc(alias = "NodeAddress")]
 pub struct NodeAt {
     /// `None` for an initial member, whose ID follows from its position in the list.
     pub node: Option<NodeId>,

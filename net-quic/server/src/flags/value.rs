@@ -101,13 +101,11 @@ fn parse_seconds(text: &str) -> Result<f64, String> {
 }
 
 /// Seconds, zero included.
-#[doc(alias = "non_negative_seconds")]
 pub fn seconds_or_none(text: &str) -> Result<f64, String> {
     parse_seconds(text)
 }
 
 /// Seconds, more than zero.
-#[doc(alias = "positive_seconds")]
 pub fn some_seconds(text: &str) -> Result<f64, String> {
     match parse_seconds(text)? {
         0.0 => Err("must be more than 0 seconds".to_owned()),
@@ -137,7 +135,6 @@ pub fn days(text: &str) -> Result<u32, String> {
 }
 
 /// A positive duration with its unit.
-#[doc(alias = "positive_duration")]
 pub fn span(text: &str) -> Result<Duration, String> {
     match quantity::duration(text).map_err(error_message)? {
         Duration::ZERO => {
@@ -177,7 +174,6 @@ fn parse_number_or_percent(text: &str, full_scale: f64) -> Result<f64, String> {
 }
 
 /// A fraction, such as `0.95` or `95%`.
-#[doc(alias = "fraction")]
 pub fn share(text: &str) -> Result<f64, String> {
     match parse_number_or_percent(text, 1.0)? {
         share if (0.0..=1.0).contains(&share) => Ok(share),

@@ -8,7 +8,6 @@ use net_quic::node::OfflineDirectory;
 ///
 /// # Errors
 /// If a node has the directory open, or it cannot be renamed or created.
-#[doc(alias = "replace_data_dir")]
 pub fn renew(config: &Config) -> anyhow::Result<DiskId> {
     let directory = OfflineDirectory::resolve(&config.data)?;
     directory.archive()?;

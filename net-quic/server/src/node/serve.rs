@@ -186,7 +186,6 @@ async fn start_replicas<A: Runnable>(
 }
 
 /// Reports this node's address to the parent, and returns the addresses of all nodes.
-#[doc(alias = "exchange_addresses")]
 pub async fn meet(
     config: &Config,
     address: SocketAddr,

@@ -134,7 +134,6 @@ pub(super) async fn ensure(
 ///
 /// # Errors
 /// The response of the first group that was not changed, worded for an operator.
-#[doc(alias = "change_each_group")]
 pub async fn in_each(
     client: &Client,
     groups: &[GroupId],
@@ -168,7 +167,6 @@ pub(super) async fn undo_add(
 
 /// The group's response behind `error`, if any.
 #[must_use]
-#[doc(alias = "group_response")]
 pub fn answer(error: &anyhow::Error) -> Option<ManageError> {
     error.downcast_ref::<ChangeFailed>().map(|error| error.error)
 }

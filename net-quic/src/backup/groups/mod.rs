@@ -27,7 +27,6 @@ impl GroupsBackup {
     /// Whether a file starts with the magic number of a backup of many groups. False if it cannot
     /// be read.
     #[must_use]
-    #[doc(alias = "has_magic")]
     pub fn is_in(file: &Path) -> bool {
         has_magic(file, format::MAGIC)
     }

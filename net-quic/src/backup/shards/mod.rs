@@ -58,7 +58,6 @@ impl ShardBackup {
     /// Whether a file starts with the magic number of a shard backup, as opposed to a log backup.
     /// False if it cannot be read.
     #[must_use]
-    #[doc(alias = "has_magic")]
     pub fn is_in(file: &Path) -> bool {
         has_magic(file, MAGIC)
     }
@@ -101,14 +100,12 @@ impl ShardBackup {
 
     /// The source cluster's number of shards. The backup can be restored into any number.
     #[must_use]
-    #[doc(alias = "shard_count")]
     pub const fn shards(&self) -> u32 {
         self.shards
     }
 
     /// How many keys have a value.
     #[must_use]
-    #[doc(alias = "key_count")]
     pub const fn keys(&self) -> u64 {
         self.keys
     }

@@ -30,7 +30,6 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 pub enum RestoreError {
     /// Nothing was written: the file is unreadable or the store is unreachable.
     #[error("nothing was restored: {0}")]
-    #[doc(alias = "NotStarted")]
     NotBegun(#[from] BackupError),
     /// Nothing was written: the store already has keys.
     #[error(

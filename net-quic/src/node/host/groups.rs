@@ -31,7 +31,6 @@ pub struct HostedGroup {
     /// The protocol that wrote its records, if known.
     pub protocol: Option<String>,
     /// Its initial members, if known.
-    #[doc(alias = "initial_members")]
     pub founders: Option<Vec<NodeId>>,
 }
 

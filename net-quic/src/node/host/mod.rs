@@ -203,7 +203,6 @@ impl Host {
 
     /// What recovery found and repaired when the log was opened.
     #[must_use]
-    #[doc(alias = "recovery_report")]
     pub fn report(&self) -> &wal::Report {
         &self.inner.node_context.recovery_report
     }
@@ -211,7 +210,6 @@ impl Host {
     /// The number of disk syncs since the start, across all groups. `None` for an in-memory host,
     /// and after shutdown.
     #[must_use]
-    #[doc(alias = "sync_count")]
     pub fn syncs(&self) -> Option<u64> {
         self.inner.disk.sync_count()
     }
@@ -242,7 +240,6 @@ impl Host {
     /// groups over which it spreads its keys. Nodes that have different values under `name` ignore
     /// each other in all groups, and both log the setting. Nodes without it are not compared.
     /// Call it before starting replicas.
-    #[doc(alias = "declare_cluster_setting")]
     pub fn require_equal(&self, name: &str, value: &str) {
         self.inner.node_context.endpoint.require_equal(name, value);
     }

@@ -82,7 +82,6 @@ pub struct ReplicaSettings<A: Runnable> {
     /// a single-group node.
     pub group: GroupId,
     /// The initial members. Must be the same at every start of every replica.
-    #[doc(alias = "initial_members")]
     pub founders: BTreeSet<NodeId>,
     /// True if this replica is added after bootstrap. The group must then list it under the
     /// [disk ID](crate::node::RunningNode::disk) of the running replica. Only its first start needs

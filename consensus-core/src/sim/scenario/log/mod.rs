@@ -47,7 +47,6 @@ use bytes::Bytes;
 /// | `expect sending a b 5` | the last snapshot that a had to send to b ends at entry 5 |
 /// | `expect waiting at a`, `expect answered [at a]` | a request of a's application waits for an answer; none does, at a or at any node |
 #[derive(Clone, Debug, Default)]
-#[doc(alias = "LogVocabulary")]
 pub struct LogWords {
     last_token: u64,
     pending_requests: SortedMap<Token, NodeId>,

@@ -192,7 +192,6 @@ impl Config {
 
     /// The value of `joins` after all groups have readmitted this node, the last one at log index
     /// `index`.
-    #[doc(alias = "joins_after_readmission")]
     pub const fn readmitted(&self, index: Index) -> Joins {
         match self.groups {
             1 => Joins::Again(index.0),
@@ -204,7 +203,6 @@ impl Config {
 
     /// Reports a list of peers with which a joining node cannot start. Not part of the general
     /// validation, because operator commands may still use such a file.
-    #[doc(alias = "join_problem")]
     pub fn cannot_join(&self) -> Option<String> {
         if self.joins == Joins::Founds {
             return None;
@@ -243,7 +241,6 @@ impl Config {
 
     /// The addresses of the nodes in the file. An initial member's address changes only in the
     /// files, so the group's log may still hold an older one.
-    #[doc(alias = "listed_addresses")]
     pub fn listed(&self) -> BTreeMap<NodeId, HostAddress> {
         let peers = self.peers.iter();
         let addresses = peers.filter_map(|peer| Some((NodeId(peer.node), peer.host().ok()?)));
@@ -252,7 +249,6 @@ impl Config {
 
     /// Reports two nodes with the same address. `members_can_change` is whether the membership can change,
     /// in which case one `[[peer]]` may belong to a removed node.
-    #[doc(alias = "duplicate_address_problem")]
     pub fn shared_address(&self, members_can_change: bool) -> Option<String> {
         let addresses = self.peers.iter().map(|peer| (&peer.address, peer.node));
         let mut addresses: Vec<_> = addresses.collect();
@@ -269,7 +265,6 @@ impl Config {
     }
 
     /// The addresses of the other nodes.
-    #[doc(alias = "peer_addresses")]
     pub fn others(&self) -> BTreeMap<NodeId, HostAddress> {
         let mut addresses = self.listed();
         addresses.remove(&NodeId(self.node));
@@ -287,7 +282,6 @@ impl Config {
     ///
     /// # Errors
     /// A message if other nodes cannot connect to that address.
-    #[doc(alias = "advertised_address")]
     pub fn announced(&self) -> Result<HostAddress, String> {
         let own_entry = self.peers.iter().find(|peer| peer.node == self.node);
         if let Some(own_entry) = own_entry {
@@ -314,7 +308,6 @@ impl Config {
     }
 
     /// The nodes that the file or the supervisor lists, sorted by ID.
-    #[doc(alias = "initial_members")]
     pub fn founders(&self) -> Vec<NodeId> {
         let mut nodes: Vec<_> = match self.supervisor {
             Some(supervisor) => (1..=supervisor.node_count).map(NodeId).collect(),
@@ -325,7 +318,6 @@ impl Config {
     }
 
     /// How many nodes there are.
-    #[doc(alias = "node_count")]
     pub fn nodes(&self) -> u16 {
         let peer_count = u16::try_from(self.peers.len()).unwrap_or(u16::MAX);
         self.supervisor.map_or(peer_count, |supervisor| supervisor.node_count)
@@ -362,7 +354,6 @@ const fn is_one(groups: &u32) -> bool {
 }
 
 /// Default for the bytes of commands between two snapshots.
-#[doc(alias = "default_snapshot_bytes")]
 pub const fn snapshot_bytes() -> u64 {
     64 << 20
 }

@@ -63,7 +63,6 @@ impl IdentityFiles {
     ///
     /// # Errors
     /// As [`load`](Self::load).
-    #[doc(alias = "load_operator_identity")]
     pub fn operator(&self, directory: &Path) -> Result<Identity, NetError> {
         let files = Files::of(Role::Operator, directory);
         let identity = Identity::load(&files.certificate, &files.key, &files.authority)?;
