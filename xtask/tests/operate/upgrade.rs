@@ -4,6 +4,8 @@
 //! to build the last release from this repository's history, or `build-0.1.0` and so on.
 //! Without the variable the tests print that and pass.
 
+mod commit;
+
 use super::{
     cluster::{Cluster, Load, TIMEOUT, TestDir, free_addresses, verify_keys, wait_for_all_nodes},
     shards::{ACCOUNTS, payment, read},
@@ -94,13 +96,14 @@ fn build_release(commit: &str) -> PathBuf {
     directory.join("target/debug/xtask")
 }
 
-/// Bootstraps three nodes with the old release, and returns their directory and addresses. Each
+/// Bootstraps nodes with the old release, and returns their directory and addresses. Each
 /// configuration begins with `config_line`.
 fn prepare_old_cluster(
     directory: &TestDir,
     old_binary: &Path,
     algorithm: &str,
     config_line: &str,
+    node_count: usize,
 ) -> (PathBuf, Vec<SocketAddr>) {
     let dir = directory.0.join("old");
     let run = |args: &[&str]| {
@@ -108,8 +111,8 @@ fn prepare_old_cluster(
         let output = command.args(args).current_dir(&directory.0).output().unwrap();
         assert!(output.status.success(), "{args:?}: {output:?}");
     };
-    run(&["certs", "old"]);
-    let addresses = free_addresses(3);
+    run(&["certs", "old", "--nodes", &node_count.to_string()]);
+    let addresses = free_addresses(node_count);
     let mut peer_sections = String::new();
     for (node, address) in (1..).zip(&addresses) {
         let _ = write!(peer_sections, "[[peer]]\nnode = {node}\naddress = \"{address}\"\n");
@@ -138,7 +141,7 @@ fn bootstrap_with(
     algorithm: &str,
     config_line: &str,
 ) -> Cluster {
-    let (dir, addresses) = prepare_old_cluster(directory, old_binary, algorithm, config_line);
+    let (dir, addresses) = prepare_old_cluster(directory, old_binary, algorithm, config_line, 3);
     let mut cluster = Cluster::stopped(dir, addresses);
     for node in 1..=3 {
         cluster.start_node(node, old_binary);
@@ -434,7 +437,7 @@ async fn a_blank_node_bootstraps_with_nodes_of_the_earlier_release() {
         return;
     };
     let directory = TestDir::new("upgrade-bootstrap");
-    let (dir, addresses) = prepare_old_cluster(&directory, old_binary, "raft", "");
+    let (dir, addresses) = prepare_old_cluster(&directory, old_binary, "raft", "", 3);
     let mut cluster = Cluster::stopped(dir, addresses);
     for (node, program) in [(1, old_binary), (2, crate::program().as_ref()), (3, old_binary)] {
         cluster.start_node(node, program);
@@ -500,7 +503,7 @@ fn the_first_release_rejects_the_upgraded_directory_of_a_participant_with_a_data
         return println!("skipped: only release 0.1.0 misreads such a directory");
     }
     let directory = TestDir::new("downgrade-participant");
-    let (dir, _) = prepare_old_cluster(&directory, old_binary, "twophase", "");
+    let (dir, _) = prepare_old_cluster(&directory, old_binary, "twophase", "", 3);
     let data_dir = dir.join("data-2");
     let (identity, _) = wal::whose(&data_dir).unwrap();
     // The runtime does the same for such a participant.
