@@ -135,8 +135,8 @@ impl MultiPaxos {
     }
 
     /// Fails the transfer if, after [`TRANSFER_TIMEOUT_ROUNDS`] rounds, the target has not caught up or this node
-    /// still leads. Draining has no time limit, because it depends on the speed of the links, and a
-    /// leader without a quorum steps down anyway.
+    /// still leads. Draining a full link can take any time, so its rounds count only while the target
+    /// is silent or the request is cancelled.
     pub(crate) fn tick_leadership_transfer(&mut self, effects: &mut Effects<Self>) {
         let Role::Leader(leader) = &mut self.role else {
             return;
@@ -144,7 +144,11 @@ impl MultiPaxos {
         let Some(transfer) = &mut leader.transfer else {
             return;
         };
-        if transfer.stage == Stage::Draining {
+        if transfer.stage == Stage::Draining
+            && transfer.token.is_some()
+            && self.heartbeats.recent_chosen_index(transfer.to).is_some()
+        {
+            transfer.remaining_rounds = TRANSFER_TIMEOUT_ROUNDS;
             return;
         }
         transfer.remaining_rounds -= 1;

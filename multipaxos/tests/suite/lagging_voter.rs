@@ -89,6 +89,30 @@ fn a_named_target_leads_once_it_has_caught_up() {
     assert_eq!(transfer_targets(&cluster, sent_count_before), [3]);
 }
 
+/// A draining leader rejects all proposals, so it must not drain for a transfer that cannot succeed.
+#[test]
+fn draining_lasts_only_while_the_target_responds_and_the_request_stands() {
+    for (stops_target, cancels) in [(false, false), (true, false), (false, true)] {
+        let mut cluster = cluster_with_lagging_nodes(3, &[]);
+        for follower in [2, 3] {
+            cluster.slow_down(1, follower, 1_000_000);
+        }
+        cluster.propose(1, &"x".repeat(5_000));
+        request_transfer(&mut cluster, Some(3));
+        if stops_target {
+            cluster.stop(3);
+        }
+        if cancels {
+            cluster.ask(1, Request::Cancel { token: Token(8) });
+        }
+        cluster.run(1_000 * MILLISECOND);
+        assert_eq!(rejections(&cluster).contains(&Reason::TransferFailed), stops_target);
+        let last_slot = cluster.status(1).last;
+        cluster.propose(1, "next");
+        assert_eq!(cluster.status(1).last > last_slot, stops_target || cancels);
+    }
+}
+
 /// The operator stops a removed node, and may discard its disk.
 #[test]
 fn the_voters_that_have_the_data_cannot_all_be_removed() {
