@@ -369,8 +369,8 @@ impl<'a> PhaseRunner<'a> {
         Ok(self.received_calls.len() as u64)
     }
 
-    /// Records whether a call was overtaken when its client gives up. A long wait alone is legal: a
-    /// deposed leader holds its calls while it knows no successor. Reads take no index, so a call
+    /// Records whether a call was overtaken when its client gives up. A long wait alone is legal,
+    /// because these runs draw extreme timeouts and lossy links. Reads take no index, so a call
     /// is compared only with calls of its own kind. Later events prove nothing, because a service
     /// may forget an abandoned call.
     fn on_call_abandoned(&mut self, id: CallId) {

@@ -148,7 +148,7 @@ impl Runner<'_> {
     pub(super) fn heal(&mut self, nodes: &[usize]) -> Result<(), Violation> {
         for (from, to) in mem::take(&mut self.cuts) {
             if nodes.contains(&from) && nodes.contains(&to) {
-                self.cluster.note(format_args!("mend from {} to {}", node_id(from), node_id(to)));
+                self.cluster.note(format_args!("heal from {} to {}", node_id(from), node_id(to)));
                 self.cluster.network().open(from, to);
             } else {
                 self.cuts.push((from, to));

@@ -95,6 +95,7 @@ trait Cluster {
 
     /// Tells a running node that its connection to `peer` is lost.
     fn report_unreachable(&mut self, node_index: usize, peer: NodeId) -> Result<(), Violation>;
+
     /// Begins a call at a running node.
     fn call(&mut self, id: u64, replica: Replica, operation: Operation) -> Result<(), Violation>;
 
