@@ -8,7 +8,7 @@ use alloc::{
 };
 use bytes::Bytes;
 use consensus_core::{
-    Algorithm, Boot, Contract, Dependency, Effects, Lsn, Members, NodeId, Timeouts,
+    Algorithm, Boot, Contract, Dependency, Effects, Lsn, Members, NodeId, Time, Timeouts,
     contract::atomic_commit::{Request, Transaction, Unresolved},
     replicated::HOSTED,
     service::{atomic_commit::CommitService, locks::LockPolicy},
@@ -102,6 +102,10 @@ impl Algorithm for TwoPhase {
             |options: &Options| (options.resend, options.inquire, options.vote_rounds);
         let timeouts = Timeouts::fixed("resend", options.resend, options.resend / 2);
         Some(timeouts.stretched_when(timeouts_of(options) == timeouts_of(&defaults)))
+    }
+
+    fn on_peer_alive(&mut self, now: Time, peer: NodeId) {
+        self.on_participant_alive(now, peer);
     }
 
     fn checkpoint(&self) -> Option<(Lsn, usize)> {

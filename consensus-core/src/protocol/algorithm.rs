@@ -354,6 +354,20 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         true
     }
 
+    /// Reports the longest measured round trip to a voter, for waits that the driver cannot stretch
+    /// because they are not timers. Safety must not depend on it. The default does nothing.
+    #[doc(hidden)]
+    fn set_round_trip(&mut self, round_trip: Duration) {
+        let _ = round_trip;
+    }
+
+    /// Reports that `peer` is running and reachable, although its messages to this node may be
+    /// queued behind those of others. Safety must not depend on it. The default does nothing.
+    #[doc(hidden)]
+    fn on_peer_alive(&mut self, now: crate::Time, peer: NodeId) {
+        let _ = (now, peer);
+    }
+
     /// The state of its log, if any, for operators. Must be cheap, and never wait for the disk.
     fn view(&self) -> Option<LogView> {
         None

@@ -291,6 +291,13 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         }
     }
 
+    /// See [`Algorithm::on_peer_alive`].
+    pub(crate) fn on_hosted_peer_alive(&mut self, now: Time, peer: NodeId) {
+        if let Role::Hosting(hosted) = &mut self.role {
+            hosted.protocol.on_peer_alive(now, peer);
+        }
+    }
+
     /// The incarnation that is hosted here, if any.
     pub(crate) fn hosted_incarnation(&self) -> Option<Boot> {
         match &self.role {

@@ -16,7 +16,7 @@ use crate::{
     replicated::{LogAlgorithm, config::cap_snapshot_part, host::Host},
 };
 use alloc::{format, string::String, vec::Vec};
-use core::ops::RangeInclusive;
+use core::{ops::RangeInclusive, time::Duration};
 
 impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
     const NAME: &'static str = super::NAME;
@@ -203,6 +203,10 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
     fn timeouts(options: &Options<G, C>) -> Option<Timeouts> {
         let group_timeouts = G::timeouts(&options.group)?;
         Some(group_timeouts.and(C::timeouts(&options.commit)?))
+    }
+
+    fn set_round_trip(&mut self, round_trip: Duration) {
+        self.round_trip = round_trip;
     }
 
     fn is_stretched(timer: Self::Timer) -> bool {

@@ -37,6 +37,8 @@ pub struct Sharded<G: LogAlgorithm, C: CommitAlgorithm> {
     pub(super) routes: SortedMap<NodeId, Route>,
     /// How messages travel to the other machines.
     pub(super) reachability: SortedMap<NodeId, Reachability>,
+    /// The longest round trip to another machine. Zero if the driver measures none.
+    pub(super) round_trip: Duration,
     pinned_log_tracker: PinnedLogTracker,
     /// The factor by which the groups' timeouts are scaled: see [`Self::update_timeout_factor`].
     timeout_factor: f64,
@@ -160,6 +162,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
             reported_memberships: SortedMap::new(),
             routes: SortedMap::new(),
             reachability: SortedMap::new(),
+            round_trip: Duration::ZERO,
             pinned_log_tracker,
             timeout_factor: 1.0,
             is_transfer_pending: false,

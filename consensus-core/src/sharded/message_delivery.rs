@@ -75,7 +75,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         let route = *route;
         for machine in self.config.placement.machines_of(shard) {
             for message in probe.iter().chain([message]) {
-                match route.delivery(now, machine, leader) {
+                match route.delivery(now, self.round_trip, machine, leader) {
                     Delivery::Direct => self.route_to_machine(now, machine, message.clone(), send),
                     Delivery::Relayed => {
                         send(machine, self.wrap_for_relay(now, None, message.clone()))
@@ -145,7 +145,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 if !self.config.placement.has_replica(sender_machine, from) {
                     return;
                 }
-                self.routes.entry(from).or_default().on_message(incarnation, sender_machine);
+                self.on_shard_heard(now, from, incarnation, sender_machine);
                 let message = replicated::Message::ToHosted(message);
                 self.step_shard(now, to, Input::Receive { from, message }, effects);
             }
@@ -154,11 +154,24 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
             }
             Message::Answer { shard, run: incarnation, id, body } => {
                 if self.config.placement.has_replica(sender_machine, shard) {
-                    self.routes.entry(shard).or_default().on_message(incarnation, sender_machine);
+                    self.on_shard_heard(now, shard, incarnation, sender_machine);
                     if id != ROUTE_PROBE_ID || body.is_some() {
                         effects.emit_early(Event::Answered { id, body }, NO_RECORD);
                     }
                 }
+            }
+        }
+    }
+
+    /// A shard's vote queues behind the logs and requests of all shards, which its coordinator
+    /// cannot see. The coordinator would abort, and each retry would lengthen the queue. So all
+    /// local nodes learn that the shard runs, for example from a probe that has overtaken the queue.
+    fn on_shard_heard(&mut self, now: Time, shard: NodeId, incarnation: Boot, machine: NodeId) {
+        let route = self.routes.entry(shard).or_default();
+        route.on_message(incarnation, machine);
+        if route.take_due_report(now) {
+            for host in self.shards.values_mut() {
+                host.protocol.on_hosted_peer_alive(now, shard);
             }
         }
     }

@@ -20,6 +20,7 @@ pub(super) struct Route {
     unanswered_send_times: Option<(Time, Time)>,
     /// When the first and the latest unanswered probe were sent.
     unanswered_probe_times: Option<(Time, Time)>,
+    next_report_at: Time,
 }
 
 /// How a message for a shard's node is sent to one of the shard's replicas.
@@ -41,9 +42,25 @@ impl Route {
         self.unanswered_probe_times = None;
     }
 
+    /// Whether to tell the local nodes that the shard runs. Doing so for every message would cost
+    /// time in proportion to their number.
+    pub(super) fn take_due_report(&mut self, now: Time) -> bool {
+        let is_due = now >= self.next_report_at;
+        if is_due {
+            self.next_report_at = now + PROBE_INTERVAL;
+        }
+        is_due
+    }
+
     /// Records the host of `incarnation`, as read from the group's log.
     pub(super) fn set_host(&mut self, incarnation: Boot, machine: Option<NodeId>) {
         if incarnation >= self.incarnation && machine.is_some() {
+            if incarnation > self.incarnation {
+                // The old host's silence says nothing about the link to the new one. All open
+                // requests are resent now, and relaying would multiply them.
+                self.unanswered_send_times = None;
+                self.unanswered_probe_times = None;
+            }
             (self.incarnation, self.host_machine) = (incarnation, machine);
         }
     }
@@ -53,9 +70,15 @@ impl Route {
     /// stale. If neither is known, it goes to every replica, and only the host processes it. If
     /// probes get no reply, the host may have changed or be unreachable from this machine only, so
     /// every replica is asked to forward the message.
-    pub(super) fn delivery(&self, now: Time, machine: NodeId, leader: Option<NodeId>) -> Delivery {
+    pub(super) fn delivery(
+        &self,
+        now: Time,
+        round_trip: Duration,
+        machine: NodeId,
+        leader: Option<NodeId>,
+    ) -> Delivery {
         let is_silent = self.unanswered_probe_times.is_some_and(|(first_sent_at, _)| {
-            now.since(first_sent_at) + PROBE_INTERVAL > LINK_SILENCE_TIMEOUT
+            now.since(first_sent_at) + PROBE_INTERVAL > LINK_SILENCE_TIMEOUT + 2 * round_trip
         });
         let is_host_known = self.host_machine.is_some() || leader.is_some();
         match Some(machine) == self.host_machine || Some(machine) == leader {

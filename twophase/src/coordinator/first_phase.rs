@@ -114,7 +114,10 @@ impl TwoPhase {
         let boot_of = |node: &NodeId| self.known_boots.get(node).copied();
         if work.keys().any(|node| boot_of(node).is_none()) {
             for node in work.keys().filter(|node| boot_of(node).is_none()) {
-                effects.send_early(*node, Message::Greet {}, Early::Authority(Lsn::ZERO));
+                let progress = self.coordinator.progress.entry(*node).or_default();
+                if progress.take_due_greeting(*self.now, self.config.options().resend) {
+                    effects.send_early(*node, Message::Greet {}, Early::Authority(Lsn::ZERO));
+                }
             }
             return;
         }

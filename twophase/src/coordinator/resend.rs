@@ -19,6 +19,9 @@ use core::time::Duration;
 /// A participant cannot respond while it receives a message, so the deadline for its vote grows by
 /// this much per KiB of that message. This limits when to give up, never when to resend.
 const VOTE_DEADLINE_PER_KIB: Duration = Duration::from_millis(4);
+/// A participant that is known to run gets this many vote deadlines. The wait must still end,
+/// because a full participant may withhold its vote.
+const DEADLINES_WHILE_ALIVE: u32 = 10;
 
 /// The responses that a coordinator has received from one participant.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +30,9 @@ pub(crate) struct ParticipantProgress {
     pub(super) acknowledgements: Progress,
     /// The sizes in KiB of the unanswered work that is larger than all later work, oldest first.
     largest_work: VecDeque<(Transaction, u32)>,
+    /// When the participant was last reported to run. Only shards report this.
+    alive_at: Option<Time>,
+    greeted_at: Option<Time>,
 }
 
 impl ParticipantProgress {
@@ -36,6 +42,16 @@ impl ParticipantProgress {
             self.largest_work.pop_back();
         }
         self.largest_work.push_back((transaction, work_kib));
+    }
+
+    /// Whether to send a `Greet`. Transactions share one per round, because a `Hello` that arrives
+    /// late would be taken for a report of lost work. Simultaneous ones are answered together.
+    pub(super) fn take_due_greeting(&mut self, now: Time, resend: Duration) -> bool {
+        let is_due = self.greeted_at.is_none_or(|at| at == now || now.since(at) >= resend);
+        if is_due {
+            self.greeted_at = Some(now);
+        }
+        is_due
     }
 
     /// The rounds of length `resend` that the largest unanswered work adds to the vote deadline.
@@ -74,6 +90,10 @@ impl TwoPhase {
             progress.largest_work.pop_front();
         }
         self.coordinator.reminders.remove(&(from, transaction))
+    }
+
+    pub(crate) fn on_participant_alive(&mut self, now: Time, node: NodeId) {
+        self.coordinator.progress.entry(node).or_default().alive_at = Some(now);
     }
 
     /// Handles a lost connection. It does not count as a vote; reminders find out what was lost.
@@ -119,9 +139,16 @@ impl TwoPhase {
             None => 0,
         };
         live_transaction.retransmission_rounds = rounds;
+        // One deadline, by the actual length of a round, which a driver may have stretched.
+        let now = *self.now;
+        let report_lifetime = now.since(since).saturating_mul(options.vote_rounds);
         let timed_out = silent.find(|node| {
             let extra_rounds = progress.get(node).map_or(0, |p| p.extra_rounds(options.resend));
-            rounds >= options.vote_rounds.saturating_add(extra_rounds)
+            let alive_at = progress.get(node).and_then(|peer| peer.alive_at);
+            let is_alive = alive_at.is_some_and(|at| now.since(at) < report_lifetime);
+            let deadline_count = if is_alive { DEADLINES_WHILE_ALIVE } else { 1 };
+            rounds
+                >= options.vote_rounds.saturating_mul(deadline_count).saturating_add(extra_rounds)
         });
         let resend = options.resend;
         let mut doublings = 0;

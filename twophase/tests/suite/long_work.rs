@@ -77,6 +77,23 @@ fn outcomes(cluster: &Cluster) -> Vec<Outcome> {
     outcomes.collect()
 }
 
+/// The `Hello` for a queued `Greet` arrives after the work was sent, and looks like a report of loss.
+#[test]
+fn waiting_transactions_share_their_greetings() {
+    let mut cluster = slow_cluster();
+    cluster.run(Duration::from_secs(1));
+    cluster.cut(1, 2);
+    cluster.input(1, Input::Unreachable(NodeId(2)));
+    cluster.sent.clear();
+    for token in (1..=50).map(Token) {
+        cluster.ask(1, Request::Begin { token, work: vec![(NodeId(2), "work".into())] });
+        cluster.run(Duration::from_millis(7));
+    }
+    let greetings = cluster.sent.iter().filter(|(.., message)| *message == Message::Greet {});
+    let greeting_count = greetings.count();
+    assert!((2..=4).contains(&greeting_count), "{greeting_count}");
+}
+
 /// The queue outlasts the vote deadline several times.
 #[test]
 fn a_burst_commits_over_a_slow_link_without_copies() {

@@ -285,6 +285,26 @@ fn a_timeout_names_the_node_that_is_silent() {
 }
 
 #[test]
+fn a_participant_that_is_reported_as_running_gets_ten_deadlines() {
+    use consensus_core::Algorithm as _;
+    for (report_count, expected_rounds) in [(0, 9..=11), (30, 38..=41), (200, 99..=101)] {
+        let mut cluster = cluster(3, &Options::default());
+        cluster.cut(1, 3);
+        cluster.begin(1, &[2, 3]);
+        let mut rounds = 0;
+        while cluster.answer(1).is_none() {
+            if rounds < report_count {
+                let now = cluster.now;
+                cluster.node(1).protocol.on_peer_alive(now, NodeId(3));
+            }
+            cluster.run(Options::default().resend);
+            rounds += 1;
+        }
+        assert!(expected_rounds.contains(&rounds), "{rounds} after {report_count} reports");
+    }
+}
+
+#[test]
 fn the_resend_and_inquiry_timeouts_may_have_their_maximum_values() {
     let options = Options { resend: Duration::MAX, inquire: Duration::MAX, ..Options::default() };
     let mut cluster = cluster(3, &options);

@@ -5,6 +5,7 @@ mod cuts;
 mod example;
 mod interleavings;
 mod large_state;
+mod long_queue;
 mod machine;
 mod operator;
 mod quiescence;
