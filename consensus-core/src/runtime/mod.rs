@@ -68,6 +68,7 @@ mod shared_disk;
 mod snapshots;
 mod space;
 mod stats;
+mod stretched_timers;
 mod timeout_scaler;
 mod timeouts;
 mod transport;

@@ -18,6 +18,7 @@ use super::{
     read_back::EntryReader,
     snapshots::{SnapshotDependency, SnapshotKeeper, SnapshotReports},
     stats::{Counters, Status},
+    stretched_timers::StretchedTimers,
     timeout_scaler::TimeoutScaler,
     transport::Transport,
 };
@@ -58,6 +59,7 @@ pub(super) struct Pump<A: Algorithm, T> {
     pub(super) effects: Effects<A>,
     pub(super) gate: Gate,
     pub(super) timers: TimerQueue<A::Timer>,
+    pub(super) stretched_timers: StretchedTimers<A::Timer>,
     pub(super) timer_rng: TimerRng,
     pub(super) timeout_scaler: TimeoutScaler,
     pub(super) clock: Clock,
@@ -252,6 +254,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     ) {
         let wake_at = [
             self.timers.next(),
+            self.stretched_timers.next_sample(&self.timeout_scaler),
             self.next_wake(),
             self.housekeeping.wakeup_deadline(),
             self.outbound.flush_deadline(),
@@ -368,6 +371,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             && !has_new_calls
             && !did_read_back
             && !is_due(self.timers.next())
+            && !is_due(self.stretched_timers.next_sample(&self.timeout_scaler))
             && !is_due(self.next_wake())
             && !is_due(self.outbound.flush_deadline());
         if is_idle && !is_due(self.housekeeping.next_due()) {
@@ -495,6 +499,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         // Timers come after messages. After a pause, the protocol then sees the heartbeats that
         // were waiting before it sees its election timeout.
         while let Some(timer) = self.timers.pop(now) {
+            self.stretched_timers.remove(timer);
             self.protocol.handle(now, Input::Timer(timer), &mut self.effects);
         }
         let leader = self.protocol.leader();

@@ -8,7 +8,8 @@
 //! [`Algorithm::timeouts`](crate::Algorithm::timeouts).
 //!
 //! A path counts as slower only after it has been slower for at least half a second, so a burst in
-//! a queue or a briefly paused process stretches nothing. A faster path counts immediately.
+//! a queue or a briefly paused process stretches nothing. A faster path counts immediately, also
+//! for [pending timers](super::stretched_timers).
 //! Measurements from before a group quiesced are stale when it wakes, so only the first new sample
 //! counts then.
 //!
@@ -182,6 +183,22 @@ impl TimeoutScaler {
     #[inline]
     pub(super) fn is_due(&self, now: Time) -> bool {
         self.next_sample_at <= now && self.configured_timeouts.is_some()
+    }
+
+    /// When a node without input takes its next sample. Like heartbeats, these samples become less
+    /// frequent when many groups are awake.
+    pub(super) fn resample_at(&self) -> Time {
+        self.next_sample_at + scale_duration(SAMPLE_INTERVAL, self.period_factor)
+    }
+
+    /// Whether the round trip adds more to `delay` than the time until such a sample.
+    #[inline]
+    pub(super) fn is_worth_resampling(&self, delay: Duration) -> bool {
+        self.timeout_factor > 1.0
+            && self.configured_timeouts.as_ref().is_some_and(|configured_timeouts| {
+                let factor = configured_timeouts.timeouts().stretch(self.round_trip);
+                scale_duration(delay, factor).saturating_sub(delay) > 2 * SAMPLE_INTERVAL
+            })
     }
 
     /// Updates the factors from the transport's round trips to all connected peers. Returns a

@@ -1,4 +1,4 @@
-//! Counts the packets that a peer has acknowledged.
+//! Counts the packets that a peer has acknowledged, and times the latest one.
 //!
 //! Quinn reports these only to the congestion controller. Its count of ACK frames would not do: a
 //! peer that no longer hears this node repeats old acknowledgements along with its own data.
@@ -8,12 +8,29 @@ use quinn::{
     congestion::{Controller, ControllerFactory, ControllerMetrics},
 };
 use quinn_proto::RttEstimator;
-use std::{any::Any, sync::Arc, time::Instant};
+use std::{
+    any::Any,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 /// The packets acknowledged on the connection's current path.
 pub(crate) fn packet_count(connection: &Connection) -> u64 {
+    controller_of(connection).packet_count
+}
+
+/// The round trip to which timeouts adapt: the smoothed one, but at most twice the latest.
+///
+/// The smoothed value falls by an eighth per acknowledgement, and a group that waits for stretched
+/// timers sends so little that a past spike would count for many seconds.
+pub(crate) fn current_round_trip(connection: &Connection) -> Duration {
+    let smoothed = connection.rtt();
+    controller_of(connection).latest_round_trip.map_or(smoothed, |latest| smoothed.min(2 * latest))
+}
+
+fn controller_of(connection: &Connection) -> CountingController {
     let controller = connection.congestion_state().into_any().downcast::<CountingController>();
-    controller.expect("every connection is configured with a `CountingFactory`").packet_count
+    *controller.expect("every connection is configured with a `CountingFactory`")
 }
 
 /// Adds the count to the controllers of another factory.
@@ -22,13 +39,14 @@ pub(super) struct CountingFactory<F>(pub(super) Arc<F>);
 impl<F: ControllerFactory> ControllerFactory for CountingFactory<F> {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
         let inner = Arc::clone(&self.0).build(now, current_mtu);
-        Box::new(CountingController { inner, packet_count: 0 })
+        Box::new(CountingController { inner, packet_count: 0, latest_round_trip: None })
     }
 }
 
 struct CountingController {
     inner: Box<dyn Controller>,
     packet_count: u64,
+    latest_round_trip: Option<Duration>,
 }
 
 impl Controller for CountingController {
@@ -45,6 +63,7 @@ impl Controller for CountingController {
         rtt: &RttEstimator,
     ) {
         self.packet_count += 1;
+        self.latest_round_trip = Some(now.saturating_duration_since(sent));
         self.inner.on_ack(now, sent, bytes, app_limited, rtt);
     }
 
@@ -81,7 +100,7 @@ impl Controller for CountingController {
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
-        Box::new(Self { inner: self.inner.clone_box(), packet_count: self.packet_count })
+        Box::new(Self { inner: self.inner.clone_box(), ..*self })
     }
 
     fn initial_window(&self) -> u64 {

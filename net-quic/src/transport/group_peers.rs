@@ -124,7 +124,11 @@ impl<M: Wire + Send + 'static> Transport<M> for Peers<M> {
     }
 
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {
-        self.shared.round_trips().into_iter().collect()
+        let peers = self.shared.peer_table.all();
+        let round_trips = peers.iter().filter_map(|peer| {
+            Some((peer.node, super::acknowledged::current_round_trip(&peer.connection()?)))
+        });
+        round_trips.collect()
     }
 
     fn flush(&mut self) {

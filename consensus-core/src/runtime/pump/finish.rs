@@ -73,26 +73,29 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
 
     /// Applies the batch's timer changes, stretching the delays to fit the measured round trips.
     fn set_timers(&mut self, now: Time) {
-        if self.effects.has_timers() && self.timeout_scaler.is_due(now) {
+        if self.timeout_scaler.is_due(now) {
             let round_trips = self.outbound.transport.round_trips();
             if let Some(timeout_warning) = self.timeout_scaler.measure(now, &round_trips) {
                 warn(&timeout_warning);
             }
+            self.stretched_timers.shorten(now, &self.timeout_scaler, &mut self.timers);
+            self.protocol.set_round_trip(self.timeout_scaler.round_trip());
         }
         for (timer, delay_range) in self.effects.take_timers() {
+            self.stretched_timers.remove(timer);
             let Some(range) = delay_range else {
                 self.timers.cancel(timer);
                 continue;
             };
             let base_delay = self.timer_rng.random_duration(&range);
-            let scaled_delay = match A::is_stretched(timer) {
+            let deadline = match A::is_stretched(timer) {
                 // The periodic check of a quiesced group is not a timeout, so neither the links nor
                 // an operator's settings scale it.
-                _ if range == rest::CHECK => base_delay,
-                true => self.timeout_scaler.scale_timeout(base_delay),
-                false => self.timeout_scaler.scale_period(base_delay),
+                _ if range == rest::CHECK => now + base_delay,
+                true => self.stretched_timers.start(now, timer, base_delay, &self.timeout_scaler),
+                false => now + self.timeout_scaler.scale_period(base_delay),
             };
-            self.timers.set(timer, now + scaled_delay);
+            self.timers.set(timer, deadline);
         }
         let is_awake = self.protocol.is_awake();
         self.timeout_scaler.set_awake(is_awake);

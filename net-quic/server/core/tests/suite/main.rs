@@ -13,5 +13,6 @@ mod ready;
 mod real_nodes;
 mod released_directories;
 mod shutdown;
+mod slow_links;
 mod support;
 mod wrappers;

@@ -1,0 +1,72 @@
+//! Shortens pending timers when the long round trip that stretched them has ended.
+//!
+//! A spike in latency deposes the leader, and then stretches the election timers to many seconds.
+//! The group must not wait for those once its links are fast again.
+
+use super::timeout_scaler::TimeoutScaler;
+use crate::{Time, driver::timers::TimerQueue};
+use alloc::collections::BTreeMap;
+use core::{hash::Hash, time::Duration};
+
+struct StretchedTimer {
+    /// The delay that the protocol asked for.
+    base_delay: Duration,
+    /// The round trip for which the delay was scaled.
+    round_trip: Duration,
+    deadline: Time,
+}
+
+/// The pending timers that a long round trip has delayed noticeably. Empty on a local network.
+pub(super) struct StretchedTimers<T>(BTreeMap<T, StretchedTimer>);
+
+impl<T: Copy + Ord + Hash> StretchedTimers<T> {
+    pub(super) const fn new() -> Self {
+        Self(BTreeMap::new())
+    }
+
+    /// Returns the deadline of a timeout that begins `now`.
+    #[inline]
+    pub(super) fn start(
+        &mut self,
+        now: Time,
+        timer: T,
+        base_delay: Duration,
+        scaler: &TimeoutScaler,
+    ) -> Time {
+        let deadline = now + scaler.scale_timeout(base_delay);
+        if scaler.is_worth_resampling(base_delay) {
+            let round_trip = scaler.round_trip();
+            self.0.insert(timer, StretchedTimer { base_delay, round_trip, deadline });
+        }
+        deadline
+    }
+
+    /// Forgets a timer that has expired, or is cancelled or reset.
+    #[inline]
+    pub(super) fn remove(&mut self, timer: T) {
+        if !self.0.is_empty() {
+            self.0.remove(&timer);
+        }
+    }
+
+    /// When the node must wake up to sample its round trips, even without any input.
+    #[inline]
+    pub(super) fn next_sample(&self, scaler: &TimeoutScaler) -> Option<Time> {
+        (!self.0.is_empty()).then(|| scaler.resample_at())
+    }
+
+    /// Restarts the timers whose round trip has halved, if they then expire sooner. Each gets a
+    /// whole new timeout, because a response may have been sent while the link was slow.
+    pub(super) fn shorten(&mut self, now: Time, scaler: &TimeoutScaler, queue: &mut TimerQueue<T>) {
+        self.0.retain(|timer, stretched| {
+            if 2 * scaler.round_trip() > stretched.round_trip {
+                return true;
+            }
+            let new_deadline = now + scaler.scale_timeout(stretched.base_delay);
+            stretched.deadline = stretched.deadline.min(new_deadline);
+            stretched.round_trip = scaler.round_trip();
+            queue.set(*timer, stretched.deadline);
+            scaler.is_worth_resampling(stretched.base_delay)
+        });
+    }
+}

@@ -1,0 +1,242 @@
+//! Whole nodes under load on links with spikes in latency or with loss. All times are virtual.
+
+#![allow(clippy::unwrap_used)]
+
+use crate::support::{TIMEOUT, call_until_final};
+use bytes::Bytes;
+use consensus_core::{
+    ClientId, Contract, GroupId, NodeId, Sequence, Wire as _, bank,
+    fault::{Fault, Rate},
+    kv::{self, store::KeyValue},
+    runtime::Runnable,
+    service::Answer,
+    sharded::store,
+};
+use consensus_node_core::replicated::{OverRaft, OverShards};
+use multipaxos::MultiPaxos;
+use net_quic::{
+    Client, ClusterDir,
+    node::{self, ReplicaSettings},
+    simulation::{Simulation, World},
+};
+use paxos::Paxos;
+use raft::Raft;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+use tokio::time::sleep;
+use twophase::TwoPhase;
+
+const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+const SECOND: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy)]
+enum Workload {
+    Puts,
+    Transfers,
+    ShardedPuts,
+}
+
+impl Workload {
+    fn of<A: Runnable>() -> Self {
+        let settings = A::cluster_settings(&A::Options::default());
+        match A::CONTRACT {
+            _ if settings.iter().any(|(name, _)| *name == "shards") => Self::ShardedPuts,
+            Contract::AtomicCommit => Self::Transfers,
+            Contract::Register | Contract::ReplicatedLog => Self::Puts,
+        }
+    }
+
+    fn write(self, key: u64, value: &Bytes) -> Bytes {
+        match self {
+            Self::Puts => kv::put(&key.to_le_bytes(), value),
+            Self::Transfers => {
+                let deposit = |node| bank::Update { node: NodeId(node), account: key, delta: 1 };
+                let updates = [1, 2, 3].map(deposit).into();
+                kv::encode(&bank::Operation::Transfer { age: key, updates, note: value.clone() })
+            }
+            Self::ShardedPuts => {
+                let put = |part| store::Step::Put {
+                    key: format!("{part} {key}").into(),
+                    value: value.slice(..value.len() / 3),
+                };
+                kv::encode(&store::Operation::Transact { steps: (0..3).map(put).collect() })
+            }
+        }
+    }
+
+    fn is_success(self, result: Bytes) -> bool {
+        match self {
+            Self::Puts => kv::Outcome::decode(result).is_ok(),
+            Self::Transfers => {
+                matches!(bank::Outcome::decode(result), Ok(bank::Outcome::Committed { .. }))
+            }
+            Self::ShardedPuts => {
+                matches!(store::Outcome::decode(result), Ok(store::Outcome::Committed { .. }))
+            }
+        }
+    }
+}
+
+/// Clients that write new keys in a closed loop.
+#[derive(Default)]
+struct Load {
+    last_number: AtomicU64,
+    write_count: AtomicU64,
+}
+
+impl Load {
+    async fn write(self: Arc<Self>, client: Client, workload: Workload, value_bytes: usize) {
+        let unique_number = || 1 + self.last_number.fetch_add(1, SeqCst);
+        let id = ClientId(unique_number().into());
+        let value = Bytes::from(vec![7; value_bytes]);
+        call_until_final(&client, id, 0, Bytes::new()).await;
+        for sequence in 1..u64::MAX {
+            let write = workload.write(unique_number(), &value);
+            match client.call(id, Sequence(sequence), write, TIMEOUT).await {
+                Ok(Answer::Done(result)) => {
+                    self.write_count.fetch_add(workload.is_success(result).into(), SeqCst);
+                }
+                _ => sleep(SECOND / 100).await,
+            }
+        }
+    }
+
+    async fn writes_in(&self, duration: Duration) -> u64 {
+        let previous_count = self.write_count.load(SeqCst);
+        sleep(duration).await;
+        self.write_count.load(SeqCst) - previous_count
+    }
+}
+
+async fn start<A: Runnable>(world: &World) -> Client {
+    let dir = create_dir(world);
+    for id in NODES {
+        let dir = dir.clone();
+        world.install(id, async move |_| {
+            Ok(node::start(dir.settings::<A>(id)?).await?.wait().await?)
+        });
+    }
+    sleep(2 * SECOND).await;
+    dir.client().unwrap()
+}
+
+fn create_dir(world: &World) -> ClusterDir {
+    let addresses = NODES.map(|node| world.address(node));
+    ClusterDir::open_or_create(&world.root().join("cluster"), &addresses).unwrap()
+}
+
+/// Sets the one-way delay of all links, including those of clients.
+fn set_delay(world: &World, millis: u64) {
+    world.heal();
+    world.inject(&Fault::Delay { mean: Duration::from_millis(millis), jitter: Duration::ZERO });
+}
+
+fn serves_soon_after_a_spike_in_latency<A: Runnable>() {
+    for spike_seconds in [4_u32, 5] {
+        let (before, after) = Simulation::new(spike_seconds.into()).check(async move |world| {
+            set_delay(&world, 10);
+            let client = start::<A>(&world).await;
+            let load = Arc::new(Load::default());
+            tokio::spawn(Arc::clone(&load).write(client, Workload::of::<A>(), 30));
+            let before = load.writes_in(SECOND).await;
+            set_delay(&world, 700);
+            sleep(spike_seconds * SECOND).await;
+            set_delay(&world, 10);
+            sleep(3 * SECOND / 2).await;
+            (before, load.writes_in(SECOND).await)
+        });
+        println!("{}: {before} writes, and {after} after {spike_seconds} s", A::NAME);
+        assert!(2 * after > before);
+    }
+}
+
+#[test]
+fn paxos_serves_soon_after_a_spike_in_latency() {
+    serves_soon_after_a_spike_in_latency::<Paxos>();
+}
+
+#[test]
+fn raft_serves_soon_after_a_spike_in_latency() {
+    serves_soon_after_a_spike_in_latency::<Raft>();
+}
+
+#[test]
+fn multipaxos_serves_soon_after_a_spike_in_latency() {
+    serves_soon_after_a_spike_in_latency::<MultiPaxos>();
+}
+
+#[test]
+fn coordinators_serve_soon_after_a_spike_in_latency() {
+    serves_soon_after_a_spike_in_latency::<TwoPhase>();
+    serves_soon_after_a_spike_in_latency::<OverRaft>();
+}
+
+#[test]
+fn shards_serve_soon_after_a_spike_in_latency() {
+    serves_soon_after_a_spike_in_latency::<OverShards>();
+}
+
+#[test]
+fn a_jump_in_latency_leaves_no_paxos_write_unknown() {
+    Simulation::new(1).check(async |world| {
+        set_delay(&world, 10);
+        let client = start::<Paxos>(&world).await;
+        let write = async |key| {
+            let put = Workload::Puts.write(key, &Bytes::new());
+            let response =
+                client.call_at(NodeId(1), ClientId(1), Sequence(key), put, TIMEOUT).await;
+            assert!(matches!(response, Ok(Answer::Done(_))), "write {key}: {response:?}");
+        };
+        for key in 1..=10 {
+            write(key).await;
+        }
+        // The request is on its way by then, but the node has sent nothing for it yet.
+        let jump = async {
+            sleep(Duration::from_millis(5)).await;
+            set_delay(&world, 900);
+        };
+        tokio::join!(write(11), jump);
+    });
+}
+
+/// Six Raft groups with four clients each, which share the connections of three hosts.
+fn writes_of_groups(seed: u64, loss: Rate) -> u64 {
+    Simulation::new(seed).check(async move |world| {
+        set_delay(&world, 20);
+        world.inject(&Fault::Drop(loss));
+        let groups = || (1..=6).map(GroupId);
+        let dir = create_dir(&world);
+        for id in NODES {
+            let dir = dir.clone();
+            world.install(id, async move |_| {
+                let host = dir.start_host(dir.host_settings(id)?).await?;
+                let mut replicas = Vec::new();
+                for group in groups() {
+                    let settings = ReplicaSettings::<Raft>::new(group, NODES);
+                    let state = KeyValue::default();
+                    replicas.push(host.start_replica(settings, dir.log_limits(), state).await?);
+                }
+                std::future::pending().await
+            });
+        }
+        sleep(2 * SECOND).await;
+        let load = Arc::new(Load::default());
+        let client = dir.client().unwrap();
+        for group in groups().cycle().take(24) {
+            tokio::spawn(Arc::clone(&load).write(client.group(group), Workload::Puts, 256));
+        }
+        sleep(3 * SECOND).await;
+        load.writes_in(3 * SECOND).await
+    })
+}
+
+#[test]
+fn groups_keep_their_rate_under_loss() {
+    let share = writes_of_groups(1, Rate(10_000)) as f64 / writes_of_groups(1, Rate(0)) as f64;
+    assert!(share >= 0.75, "{share:.2}");
+}
