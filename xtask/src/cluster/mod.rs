@@ -65,6 +65,7 @@ use measure::Job;
 use plan::Plan;
 use search::SearchOutcome;
 use std::{
+    collections::BTreeSet,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -293,6 +294,12 @@ async fn run_all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::R
     // Print the results even if the disk is full, because they are then the only record.
     let write_result = report.write(directory);
     if flags.json {
+        // The JSON usually goes to a file or a script, where nobody reads the verdicts.
+        let runs = report.runs.iter().filter(|run| !has_failed(run));
+        let reasons: BTreeSet<_> = runs.flat_map(|run| &run.verdict.reasons).collect();
+        for reason in reasons {
+            crate::output::eshowln!("warning: {reason}");
+        }
         crate::output::show!("{}", report.to_json());
     } else if overview.is_none() || write_result.is_err() {
         crate::output::show!("{}", report.to_text());

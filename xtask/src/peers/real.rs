@@ -230,9 +230,12 @@ async fn generate_load(
         .output()
         .await
         .context("starting the load generator")?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
     if !output.status.success() {
-        let stderr = String::from_utf8_lossy(&output.stderr);
         bail!("the load generator for {name} failed: {stderr}");
+    }
+    for warning in stderr.lines() {
+        crate::output::eshowln!("{name}: {warning}");
     }
     let run: Run = serde_json::from_slice(&output.stdout)
         .context("reading the result of the load generator")?;

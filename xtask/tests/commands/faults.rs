@@ -64,6 +64,9 @@ fn overlapping_faults_on_a_node_are_independent() {
     for node in [1, 2] {
         let expected_reason = format!("never injected: node {node} synced too rarely");
         assert!(reasons.contains(&expected_reason), "{reasons}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let mut warnings = stderr.lines().filter(|line| line.starts_with("warning: "));
+        assert!(warnings.any(|line| line.contains(&expected_reason)), "also with --json: {stderr}");
     }
 }
 
