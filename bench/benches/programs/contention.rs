@@ -20,6 +20,9 @@ fn livelock(c: &mut Criterion<settings::VirtualTime>) {
         "livelock: {DUEL_NODES} nodes, all acceptors; delay {DELAY:?} ± 10 %; starts over 4 delays; \
          ballots are given up at the first rejection, except by default; undecided duels count as {CUTOFF_DELAYS} delays"
     );
+    // A test runs a single duel, which must not replace the share of a saved result.
+    let has_flag = |flag: &str| env::args_os().any(|argument| argument == flag);
+    let is_measuring = has_flag("--bench") && !has_flag("--test");
     for policy in POLICIES.into_iter().chain([DEFAULT_POLICY]) {
         let mut group = c.benchmark_group(format!("livelock/{}", policy.name));
         group.sampling_mode(SamplingMode::Flat);
@@ -38,8 +41,7 @@ fn livelock(c: &mut Criterion<settings::VirtualTime>) {
                     times.sum()
                 });
             });
-            // `--test` runs a single duel, and saves no result.
-            if total_duels > 1 {
+            if total_duels > 0 && is_measuring {
                 save_undecided_share(
                     policy.name,
                     proposer_count,
