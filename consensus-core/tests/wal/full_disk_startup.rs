@@ -121,3 +121,19 @@ fn a_node_starts_after_its_log_has_filled_the_reserve() {
     let opened = open_with(&disk, &Reports::default(), options).expect("it starts");
     assert!((33..RECORD_COUNT).contains(&opened.records.len()));
 }
+
+/// Regression: the log waited forever beside an unused reserve.
+#[test]
+fn a_segment_that_leaves_no_room_for_the_identity_file_does_not_block_the_log() {
+    let options = Options { segment_bytes: 64 << 10, ..test_options() };
+    let disk = formatted_disk();
+    let reports = Reports::default();
+    let mut opened = open_with(&disk, &reports, options).expect("there is room");
+    let capacity_bytes = total_bytes(&disk) + (80 << 10);
+    disk.state().faults.capacity = Some(capacity_bytes);
+    disk.state().faults.creation_bytes = 32 << 10;
+    for lsn in 1..=2 {
+        append_and_wait(&mut opened.wal, &reports, lsn, &[7; 40 << 10]);
+    }
+    assert!(!disk.paths().contains(&dir().join("reserve")));
+}

@@ -301,10 +301,17 @@ fn a_log_fails_when_its_directory_is_deleted_moved_or_replaced() {
             logs.push((data_dir, reports, opened));
         }
     }
-    for (data_dir, reports, _opened) in logs {
+    for (data_dir, reports, opened) in logs {
         let observed = reports.wait_until("the log fails", |observed| observed.failure.is_some());
         let dir = data_dir.display().to_string();
         assert_eq!(observed.failure, Some(DiskFailure::Displaced { dir }));
         assert_eq!(observed.durable(), Lsn(1));
+        drop(opened);
+        let moved_dir = data_dir.with_extension("old");
+        if moved_dir.exists() && !data_dir.exists() {
+            std::fs::rename(moved_dir, &data_dir).unwrap();
+            let reopened = Wal::open(&data_dir, IDENTITY, options, Reports::default()).unwrap();
+            assert_eq!(reopened.records.len(), 1);
+        }
     }
 }

@@ -239,6 +239,13 @@ impl LogDir {
         Ok((path, file))
     }
 
+    /// Frees the space of the reserve. Returns whether there was one to delete.
+    pub(super) fn delete_reserve(&mut self) -> bool {
+        let is_deleted = self.has_reserve && self.files().remove(&self.path(RESERVE_FILE)).is_ok();
+        self.has_reserve &= !is_deleted;
+        is_deleted
+    }
+
     /// Creates the reserve unless it exists.
     pub(super) fn ensure_reserve(&mut self) -> Result<(), WriteFailure> {
         if self.has_reserve {

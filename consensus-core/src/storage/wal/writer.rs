@@ -496,7 +496,13 @@ impl Writer {
         };
         // The identity file must name the segment before any record is written to it. Otherwise the
         // loss of the newest segment would leave a shorter log that looks complete.
-        if let Err(failure) = self.log_dir.activate(&mut segment, identity) {
+        let mut result = self.log_dir.activate(&mut segment, identity);
+        // The new segment may have taken the last free space. Waiting would not help: old segments
+        // and snapshots are deleted only after another write.
+        if matches!(result, Err(WriteFailure::Full)) && self.log_dir.delete_reserve() {
+            result = self.log_dir.activate(&mut segment, identity);
+        }
+        if let Err(failure) = result {
             self.state.next_segment = Some(segment);
             return Err(failure);
         }
