@@ -4,6 +4,7 @@ use crate::{
     config::{Config, Options},
     group,
     invariant::MultiPaxosInvariants,
+    message::Message,
     node::{MultiPaxos, Role},
     record::Record,
 };
@@ -23,7 +24,7 @@ use consensus_core::{
     log::{Eviction, Run},
     options::apply_in_scenario,
     service::{
-        Churn,
+        Churn, DiskUse,
         key_value::KeyValue,
         replicated_log::{Limits, LogService},
     },
@@ -305,6 +306,22 @@ impl Algorithm for MultiPaxos {
 
     fn snapshot(&self) -> Option<consensus_core::contract::replicated_log::SnapshotId> {
         self.snapshot.as_ref().map(|manifest| manifest.id)
+    }
+
+    /// A full acceptor must not hold up a new leader, which proposes the unchosen slots again. The
+    /// records of their earlier values can be released afterwards.
+    fn disk_use(&self, message: &Message) -> DiskUse {
+        let fills_slots = |run: &Run| {
+            let first = run.first().max(self.chosen_index.next());
+            self.slots.filled_through(first, run.last()) < run.last()
+        };
+        match message {
+            Message::Accept { ballot, run, .. } if *ballot >= self.promised && fills_slots(run) => {
+                DiskUse::Permanent
+            }
+            Message::Learn { runs, .. } if runs.iter().any(fills_slots) => DiskUse::Permanent,
+            _ => DiskUse::Negligible,
+        }
     }
 
     fn reclaim_limit(&self) -> Option<Lsn> {

@@ -1,9 +1,9 @@
 //! Reclaims disk space: rewrites the few small records that are still needed, and releases old
 //! records.
 //!
-//! Slots are never rewritten, so only a snapshot shortens the log. Slots make up most of the WAL,
-//! and moving them to free earlier records would copy them over and over. The promise and the
-//! snapshot record are rewritten at the end of the WAL.
+//! The record of a slot is released once a snapshot covers the slot, or a later record has replaced
+//! it. Slots make up most of the WAL, and moving them to free earlier records would copy them over
+//! and over. The promise and the snapshot record are rewritten at the end of the WAL.
 
 use crate::{node::MultiPaxos, record::Record};
 use alloc::collections::VecDeque;
@@ -86,7 +86,14 @@ impl MultiPaxos {
     /// still needed.
     pub(crate) fn on_reclaim(&mut self, before_lsn: Lsn, effects: &mut Effects<Self>) {
         self.trim_through(self.wal_marks.last_slot_before(before_lsn));
-        let oldest_needed_lsn = self.wal_marks.oldest_needed_lsn(self.slots.base());
+        if before_lsn <= self.wal_marks.released_before {
+            return;
+        }
+        // The marks retain every copy of a slot. Each new leader adds a copy of the unchosen slots, so
+        // repeated elections would fill the disk before a snapshot could cover them.
+        let oldest_current_lsn = self.slots.oldest_lsn_if_replaced(self.wal_marks.released_before);
+        let oldest_needed_lsn =
+            self.wal_marks.oldest_needed_lsn(self.slots.base()).max(oldest_current_lsn);
         let before_lsn = oldest_needed_lsn
             .map_or(before_lsn, |oldest_needed_lsn| oldest_needed_lsn.min(before_lsn));
         if before_lsn <= self.wal_marks.released_before {

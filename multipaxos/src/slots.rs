@@ -51,6 +51,8 @@ pub(crate) struct Slots {
     bytes: usize,
     /// An upper bound on the slots that hold membership entries.
     last_membership: Index,
+    /// An upper bound on the slots that have been written more than once.
+    last_replaced: Index,
     compacted_runs: Spent<AcceptedRun>,
     eviction: Eviction,
 }
@@ -64,6 +66,7 @@ impl Slots {
             last: base,
             bytes: 0,
             last_membership: base,
+            last_replaced: base,
             compacted_runs: Spent::new(),
             eviction: Eviction::new(usize::MAX),
         }
@@ -104,6 +107,17 @@ impl Slots {
 
     pub(crate) fn runs(&self) -> impl DoubleEndedIterator<Item = &AcceptedRun> + '_ {
         self.runs.iter()
+    }
+
+    /// The oldest record that holds the current value of a slot. `None` unless a slot has been replaced
+    /// and the record follows `after_lsn`, so that repeated calls do not scan the log.
+    pub(crate) fn oldest_lsn_if_replaced(&self, after_lsn: Lsn) -> Option<Lsn> {
+        let lsns = || self.runs.iter().map(|accepted| accepted.lsn);
+        if self.last_replaced > self.base && lsns().all(|lsn| lsn > after_lsn) {
+            lsns().min()
+        } else {
+            None
+        }
     }
 
     /// The position of the first run that ends at or after `index`. Most lookups are near the end,
@@ -207,6 +221,7 @@ impl Slots {
             self.bytes -= existing_run.run.payload_bytes();
             self.eviction.removed(&existing_run.run);
             overlapping_runs.push(existing_run.clone());
+            self.last_replaced = self.last_replaced.max(last);
             end += 1;
         }
         let mut replacement_runs = Vec::new();

@@ -331,8 +331,8 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         false
     }
 
-    /// For registers: the disk space that `message` would take here. A node that lacks the space
-    /// drops the message, and handles the later ones.
+    /// The disk space that `message` would take here. Without that space, an acceptor of registers
+    /// drops the message, and the follower of a log waits.
     #[doc(hidden)]
     fn disk_use(&self, message: &Self::Message) -> crate::service::DiskUse {
         let _ = message;

@@ -245,8 +245,13 @@ impl<A: Algorithm> ServiceRunner<A> {
             if reports.is_full() {
                 return self.reject(queued_call.call.id, Refusal::DiskFull);
             }
+            let is_oversized =
+                reports.budget().request_room_if_oversized(queued_call.call.body.len());
             // The pump renews the allowance if there is room.
             reports.request_reclaim();
+            if is_oversized {
+                return self.reject(queued_call.call.id, Refusal::DiskFull);
+            }
             self.counters.refused_busy.add_shared(1);
             return self.reject(queued_call.call.id, Refusal::Busy);
         }

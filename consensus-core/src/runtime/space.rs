@@ -200,11 +200,13 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             .and_then(|snapshot_reports| snapshot_reports.compaction());
         let live_bytes = |protocol: &A| protocol.checkpoint().map_or(0, |(_, bytes)| bytes as u64);
         let claim = compaction.map(|compaction| {
-            let (temporary_bytes, permanent_bytes) = match compaction {
+            let backlog_bytes = disk.backlog() as u64;
+            match compaction {
                 Compaction::Snapshot { state_bytes, growth_bytes, .. } => {
                     let held_bytes: usize =
                         self.requests.iter().filter_map(A::proposed_bytes).sum();
                     let proposals = &mut self.housekeeping.space.proposals;
+                    let submitted_bytes = self.record_writer.submitted_bytes;
                     let unapplied_bytes = self.protocol.view().map_or(0, |log_view| {
                         // A custom service may not report how far it has applied.
                         let applied_index = if applied_index == Index::ZERO {
@@ -212,17 +214,25 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                         } else {
                             applied_index
                         };
-                        proposals.claim(applied_index, log_view.last, held_bytes as u64)
+                        proposals.claim(
+                            applied_index,
+                            log_view.last,
+                            submitted_bytes,
+                            held_bytes as u64,
+                        )
                     });
-                    (state_bytes, growth_bytes + unapplied_bytes)
+                    Claim {
+                        temporary_bytes: state_bytes,
+                        permanent_bytes: growth_bytes + backlog_bytes,
+                        unapplied_bytes,
+                    }
                 }
                 Compaction::Checkpoint { state_bytes, .. } => {
                     let bytes = live_bytes(&self.protocol).max(state_bytes);
-                    (0, bytes + bytes / CHECKPOINT_SLACK_DIVISOR)
+                    let permanent_bytes = bytes + bytes / CHECKPOINT_SLACK_DIVISOR + backlog_bytes;
+                    Claim { permanent_bytes, ..Claim::default() }
                 }
-            };
-            let permanent_bytes = permanent_bytes + disk.backlog() as u64;
-            Claim { temporary_bytes, permanent_bytes }
+            }
         });
         let rewrite_schedule = &mut self.housekeeping.rewrites;
         let claim = claim.or_else(|| {
@@ -235,8 +245,12 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         });
         let balance = reports.budget().update(reports.group(), claim, log_usage, &|| disk.free());
         let retry_count = self.housekeeping.space.retry_count;
-        let is_retry =
-            balance.is_some_and(|balance| balance.is_paused && balance.retry_count != retry_count);
+        // Without a pause, the last checkpoints of shards may still be on their way.
+        let has_shards = matches!(compaction, Some(Compaction::Checkpoint { .. }));
+        let is_retry = balance.is_some_and(|balance| {
+            balance.retry_count != retry_count
+                && (balance.is_paused || (!has_shards && reports.budget().has_oversized_call()))
+        });
         if schedules_rewrites {
             self.continue_rewrite(now, log_usage, balance, is_retry);
         }

@@ -19,6 +19,7 @@ mod existing_data;
 mod failover;
 mod files;
 mod frames;
+mod full_store;
 mod groups;
 mod hostile;
 mod identity;

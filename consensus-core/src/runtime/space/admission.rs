@@ -43,8 +43,9 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     pub(in crate::runtime) fn pauses_log_messages(&self) -> bool {
         self.housekeeping.space.rations_log_messages
             && matches!(A::CONTRACT, Contract::ReplicatedLog)
-            && self.input.log_messages.front().is_some_and(|(_, bytes, _)| {
-                !self.record_writer.reports.budget().can_overdraw(u64::from(*bytes))
+            && self.input.log_messages.front().is_some_and(|(_, bytes, message)| {
+                !matches!(self.protocol.disk_use(message), DiskUse::Negligible)
+                    && !self.record_writer.reports.budget().can_overdraw(u64::from(*bytes))
             })
     }
 
@@ -65,7 +66,10 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         if matches!(A::CONTRACT, Contract::ReplicatedLog) {
             let batch = messages.iter().take(self.options.batch);
             return batch
-                .take_while(|(_, bytes, _)| budget.try_overdraw(u64::from(*bytes)))
+                .take_while(|(_, bytes, message)| {
+                    matches!(self.protocol.disk_use(message), DiskUse::Negligible)
+                        || budget.try_overdraw(u64::from(*bytes))
+                })
                 .count();
         }
         // Registers are independent, so a read need not wait behind a write that does not fit.

@@ -21,6 +21,10 @@ use tokio::time::Instant;
 const WRITE_OVERHEAD_BYTES: u64 = 512;
 /// With this much headroom no burst can use it up between two checks, so calls are not counted.
 pub(super) const AMPLE_HEADROOM_BYTES: i64 = 1 << 30;
+/// Until it is applied, a command has room for this many copies: one in the log, one in the next
+/// snapshot, and two for changes of leader. A new Multi-Paxos leader has every node write the
+/// uncommitted entries again, and the older copies are released only afterwards.
+pub(super) const COMMAND_COPIES: u64 = 4;
 /// Room is kept for this many snapshots of the largest group. A host writes four at a time, and
 /// deletes their predecessors a moment later.
 const CONCURRENT_SNAPSHOTS_MAX: u64 = 8;
@@ -69,6 +73,9 @@ pub(super) struct Claim {
     pub(super) temporary_bytes: u64,
     /// Bytes that may stay in use until all groups have finished.
     pub(super) permanent_bytes: u64,
+    /// Bytes for the entries in flight. They are kept from new calls, but not from the messages that
+    /// commit those entries.
+    pub(super) unapplied_bytes: u64,
 }
 
 /// The state of the disk, given the claims of all groups.
@@ -90,6 +97,8 @@ pub(in crate::runtime) struct SpaceBudget {
     is_limited: AtomicBool,
     /// The bytes of calls that may be accepted until the next update.
     allowance_bytes: AtomicI64,
+    /// By how much the last call may exceed the allowance. The margin covers that.
+    excess_bytes_max: AtomicI64,
     is_overdrawn: AtomicBool,
     /// The bytes that the ways out of a full disk may still write.
     overdraft_bytes: AtomicU64,
@@ -110,6 +119,7 @@ struct BudgetState {
     pause: Option<Pause>,
     retry_count: u64,
     room: Option<DiskRoom>,
+    oversized_call: Option<OversizedCall>,
     has_warned: bool,
     low_since: Option<Instant>,
     /// The last value of [`SpaceBudget::is_overdraft_spent`].
@@ -139,12 +149,21 @@ struct Pause {
     retry_delay: Duration,
 }
 
+/// A call that needs more than the headroom.
+#[derive(Debug)]
+struct OversizedCall {
+    needed_bytes: u64,
+    retry_at: Instant,
+    retry_delay: Duration,
+}
+
 impl BudgetState {
     fn remove(&mut self, group: GroupId) {
         if let Some(claim) = self.claims.remove(&group) {
             self.claims_by_temporary_bytes.remove(&(claim.temporary_bytes, group));
             self.total_claim.temporary_bytes -= claim.temporary_bytes;
             self.total_claim.permanent_bytes -= claim.permanent_bytes;
+            self.total_claim.unapplied_bytes -= claim.unapplied_bytes;
         }
     }
 
@@ -154,6 +173,7 @@ impl BudgetState {
         self.claims_by_temporary_bytes.insert((claim.temporary_bytes, group));
         self.total_claim.temporary_bytes += claim.temporary_bytes;
         self.total_claim.permanent_bytes += claim.permanent_bytes;
+        self.total_claim.unapplied_bytes += claim.unapplied_bytes;
     }
 
     fn claimed_bytes(&self) -> u64 {
@@ -215,7 +235,41 @@ impl SpaceBudget {
     /// Whether a call of `bytes` may be accepted. If so, counts it.
     #[inline]
     pub(in crate::runtime) fn try_admit(&self, bytes: usize) -> bool {
-        !self.is_limited.load(Relaxed) || self.allowance_bytes.fetch_sub(bytes as i64, Relaxed) > 0
+        let subtract = |allowance: i64| {
+            let remaining = allowance - bytes as i64;
+            (allowance > 0 && remaining >= -self.excess_bytes_max.load(Relaxed))
+                .then_some(remaining)
+        };
+        !self.is_limited.load(Relaxed)
+            || self.allowance_bytes.fetch_update(Relaxed, Relaxed, subtract).is_ok()
+    }
+
+    /// Whether a rejected call of `bytes` would not fit even without other calls. If so, the groups
+    /// try to free space as in a pause, but smaller calls continue.
+    #[cold]
+    pub(in crate::runtime) fn request_room_if_oversized(&self, bytes: usize) -> bool {
+        let excess_bytes_max = self.excess_bytes_max.load(Relaxed) as u64;
+        let needed_bytes = COMMAND_COPIES * (bytes as u64).saturating_sub(excess_bytes_max);
+        let mut state = lock(&self.state);
+        let is_oversized = state.room.is_some_and(|room| {
+            let free_bytes = room.free_bytes.saturating_add(state.total_claim.unapplied_bytes);
+            needed_bytes > free_bytes.saturating_sub(room.reserved_bytes)
+        });
+        let now = Instant::now();
+        let previous = state.oversized_call.as_ref();
+        if is_oversized && state.pause.is_none() && previous.is_none_or(|call| call.retry_at <= now)
+        {
+            let retry_delay = previous
+                .map_or(RETRY_DELAY_MIN, |call| (2 * call.retry_delay).min(RETRY_DELAY_MAX));
+            state.oversized_call =
+                Some(OversizedCall { needed_bytes, retry_at: now + retry_delay, retry_delay });
+            state.retry_count += 1;
+        }
+        is_oversized
+    }
+
+    pub(super) fn has_oversized_call(&self) -> bool {
+        lock(&self.state).oversized_call.is_some()
     }
 
     /// Whether the overdraft covers a write of `bytes`.
@@ -326,7 +380,10 @@ impl SpaceBudget {
         let margin_bytes = log_usage.segment_bytes + 2 * overdraft_bytes;
         // Calls stop a second margin earlier, so that nodes with equal volumes store what any of them
         // has accepted. A small state needs less, because the overdraft can hold all of it.
-        let reserved_bytes = claimed_bytes + margin_bytes + margin_bytes.min(state.claimed_bytes());
+        let reserved_bytes = claimed_bytes
+            + state.total_claim.unapplied_bytes
+            + margin_bytes
+            + margin_bytes.min(state.claimed_bytes());
         let free_bytes = measurement.free_bytes;
         state.set_room(DiskRoom { free_bytes, reserved_bytes }, measurement.taken_at);
         let headroom_bytes = i64::try_from(free_bytes).unwrap_or(i64::MAX) - reserved_bytes as i64;
@@ -361,8 +418,10 @@ impl SpaceBudget {
                  it, or shrink the state"
             );
         }
-        // A command takes space twice: in the log, and in the next snapshot.
-        self.allowance_bytes.store(headroom_bytes - headroom_bytes / 2, Relaxed);
+        let allowance_bytes = (headroom_bytes.max(0) as u64).div_ceil(COMMAND_COPIES);
+        self.allowance_bytes.store(allowance_bytes as i64, Relaxed);
+        self.excess_bytes_max.store((margin_bytes / (COMMAND_COPIES - 1)) as i64, Relaxed);
+        state.oversized_call.take_if(|call| call.needed_bytes as i64 <= headroom_bytes);
         self.is_limited.store(headroom_bytes < AMPLE_HEADROOM_BYTES, Relaxed);
         Some(Balance {
             free_bytes,
@@ -383,10 +442,8 @@ impl SpaceBudget {
             return None;
         }
         let now = Instant::now();
-        let ttl = match self.allowance_bytes.load(Relaxed) < AMPLE_HEADROOM_BYTES / 2 {
-            true => SHORT_MEASUREMENT_TTL,
-            false => MEASUREMENT_TTL,
-        };
+        let ttl =
+            if self.is_limited.load(Relaxed) { SHORT_MEASUREMENT_TTL } else { MEASUREMENT_TTL };
         if state.measurement.is_none_or(|last_measurement| {
             last_measurement.log_usage != log_usage || now - last_measurement.taken_at >= ttl
         }) {
@@ -433,192 +490,4 @@ impl Drop for UnfinishedSnapshot {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{
-        Epoch, Index,
-        contract::replicated_log::{Manifest, Membership, SnapshotId},
-    };
-    use alloc::{vec, vec::Vec};
-    use bytes::Bytes;
-    use tokio::time::advance;
-
-    const LOG_USAGE: LogUsage =
-        LogUsage { segment_bytes: 10, allocated: 10, deleted: 0, unused: 0 };
-
-    /// Updates a claim of 100 + 5 bytes, a second after the last update.
-    async fn update(budget: &SpaceBudget, group: u32, free_bytes: u64) -> Balance {
-        advance(MEASUREMENT_TTL).await;
-        let claim = Claim { temporary_bytes: 100, permanent_bytes: 5 };
-        let balance = budget.update(GroupId(group), Some(claim), LOG_USAGE, &|| Some(free_bytes));
-        balance.expect("the free space is known")
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn writes_are_limited_then_paused_then_rejected_until_there_is_room() {
-        let budget = SpaceBudget::default();
-        assert_eq!(update(&budget, 0, 153).await.headroom_bytes, 20);
-        assert!(budget.try_admit(6) && budget.try_admit(6) && !budget.try_admit(6));
-        for _ in 0..3 {
-            assert!(update(&budget, 0, 133).await.is_paused);
-            assert!(!budget.try_admit(0) && !budget.is_exhausted());
-        }
-        assert_eq!(update(&budget, 0, 133).await.retry_count, 3);
-        assert!(budget.is_exhausted());
-        assert!(!update(&budget, 0, 134).await.is_paused);
-        assert!(budget.try_admit(1) && !budget.is_exhausted());
-    }
-
-    /// Two budgets see the same history, except that the second never has less free space.
-    #[tokio::test(start_paused = true)]
-    async fn more_free_space_never_rejects_more() {
-        const SEGMENT_BYTES: u64 = 16 << 10;
-        let mut rng_state = 1_u64;
-        let mut random_below = |bound: u64| {
-            rng_state = rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            (rng_state >> 33) % bound
-        };
-        let mut seen_verdicts = BTreeSet::new();
-        for history in 0..500 {
-            let budgets = [SpaceBudget::default(), SpaceBudget::default()];
-            let mut log_usage = LogUsage { segment_bytes: SEGMENT_BYTES, ..LogUsage::default() };
-            for step in 0..20 {
-                advance(MEASUREMENT_TTL).await;
-                let compacted_bytes = SEGMENT_BYTES * u64::from(random_below(4) == 0);
-                log_usage.allocated += compacted_bytes;
-                log_usage.deleted += compacted_bytes;
-                let group = GroupId(random_below(2) as u32);
-                let claim = Claim {
-                    temporary_bytes: random_below(SEGMENT_BYTES),
-                    permanent_bytes: random_below(SEGMENT_BYTES),
-                };
-                let mut free_bytes = 0;
-                let [with_less, with_more] = budgets.each_ref().map(|budget| {
-                    free_bytes += random_below(6 * SEGMENT_BYTES) >> random_below(3);
-                    budget.update(group, Some(claim), log_usage, &|| Some(free_bytes));
-                    let admits_call = || !budget.is_exhausted() && budget.try_admit(4_000);
-                    [
-                        admits_call(),
-                        admits_call(),
-                        !budget.is_overdrawn(),
-                        budget.try_overdraw(1_000),
-                    ]
-                });
-                assert!(
-                    with_less.iter().zip(&with_more).all(|(less, more)| less <= more),
-                    "history {history}, step {step}: {with_less:?}, but {with_more:?} with more space"
-                );
-                seen_verdicts.insert(with_less);
-            }
-        }
-        assert_eq!(seen_verdicts.len(), 5, "every stage is reached: {seen_verdicts:?}");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_small_state_needs_less_than_two_free_segments_and_warns_before_it_is_paused() {
-        for (free_mib, warns, is_paused) in
-            [(125, false, false), (110, true, false), (90, true, true)]
-        {
-            let budget = SpaceBudget::default();
-            let claim = Claim { temporary_bytes: 1_000, permanent_bytes: 0 };
-            let log_usage = LogUsage { segment_bytes: 64 << 20, ..LOG_USAGE };
-            for has_warned in [false, warns] {
-                budget.update(GroupId(0), Some(claim), log_usage, &|| Some(free_mib << 20));
-                assert_eq!(lock(&budget.state).has_warned, has_warned, "{free_mib} MiB");
-                assert_eq!(budget.is_paused(), is_paused, "{free_mib} MiB");
-                advance(MEASUREMENT_TTL).await;
-            }
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_snapshot_uses_its_own_claim_while_it_is_written() {
-        let budget = Arc::<SpaceBudget>::default();
-        let mut chunks = budget.track_snapshot(Chunks::new([Bytes::from_static(&[0; 60])]));
-        assert_eq!(update(&budget, 0, 153).await.headroom_bytes, 20);
-        chunks.next();
-        assert_eq!(update(&budget, 0, 153).await.headroom_bytes, 20, "nothing is written yet");
-        assert_eq!(update(&budget, 0, 153 - 60).await.headroom_bytes, 20);
-        drop(chunks);
-        assert!(update(&budget, 0, 153 - 60).await.is_paused);
-        budget.withdraw_claim(GroupId(0));
-        assert!(budget.try_admit(1));
-    }
-
-    /// Regression: each snapshot of a full store admitted another write, until no snapshot fitted.
-    #[tokio::test(start_paused = true)]
-    async fn a_store_that_is_filled_during_snapshots_keeps_room_for_a_backup() {
-        const VOLUME_BYTES: u64 = 16_384;
-        const VALUE_BYTES: u64 = 120;
-        const SEGMENT_BYTES: u64 = 256;
-        for chunk_bytes in [VALUE_BYTES, 1_024, VOLUME_BYTES] {
-            let budget = Arc::<SpaceBudget>::default();
-            let mut log_usage =
-                LogUsage { segment_bytes: SEGMENT_BYTES, allocated: SEGMENT_BYTES, ..LOG_USAGE };
-            let mut state_bytes = 0;
-            let mut stored_bytes = 0;
-            for _ in 0..100 {
-                let snapshot_bytes = state_bytes;
-                let mut snapshot = UnfinishedSnapshot { budget: Arc::clone(&budget), bytes: 0 };
-                let mut try_write = async |written_bytes: u64| {
-                    advance(MEASUREMENT_TTL).await;
-                    let used_bytes = stored_bytes + log_usage.length();
-                    assert!(used_bytes + snapshot_bytes <= VOLUME_BYTES, "chunks of {chunk_bytes}");
-                    let claim = Claim {
-                        temporary_bytes: stored_bytes,
-                        permanent_bytes: state_bytes - stored_bytes,
-                    };
-                    let free_bytes = VOLUME_BYTES - used_bytes - written_bytes;
-                    budget.update(GroupId(0), Some(claim), log_usage, &|| Some(free_bytes));
-                    while budget.try_admit(VALUE_BYTES as usize) {
-                        state_bytes += VALUE_BYTES;
-                        log_usage.allocated += VALUE_BYTES;
-                    }
-                };
-                try_write(0).await;
-                for written_bytes in (0..snapshot_bytes).step_by(chunk_bytes as usize) {
-                    snapshot.add(chunk_bytes.min(snapshot_bytes - written_bytes));
-                    try_write(written_bytes).await;
-                }
-                stored_bytes = snapshot_bytes;
-                log_usage.deleted = snapshot_bytes;
-            }
-            assert!(budget.is_paused() && state_bytes > VOLUME_BYTES / 3, "{state_bytes} bytes");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn snapshots_that_keep_failing_do_not_hide_a_full_disk() {
-        let manifest = Manifest {
-            id: SnapshotId(1),
-            index: Index(1),
-            epoch: Epoch::ZERO,
-            members: Membership { voters: Vec::new(), outgoing: Vec::new(), learners: Vec::new() },
-            coming: Vec::new(),
-            size: 50,
-        };
-        let failure = SnapshotReport::NotKept(manifest.id);
-        let success = SnapshotReport::Kept(manifest);
-        for (later_report, is_exhausted) in [(&failure, true), (&success, false)] {
-            let budget = Arc::<SpaceBudget>::default();
-            for report in [&failure, later_report, later_report] {
-                update(&budget, 0, 90).await;
-                let mut chunks = budget.track_snapshot(Chunks::new([Bytes::from(vec![0; 50])]));
-                chunks.next();
-                update(&budget, 0, 40).await;
-                budget.on_snapshot_report(report);
-            }
-            assert_eq!(budget.is_exhausted(), is_exhausted);
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn many_groups_do_not_need_room_for_all_snapshots_at_once() {
-        let budget = SpaceBudget::default();
-        for group in 1..100 {
-            update(&budget, group, 2_000).await;
-        }
-        let needed_bytes = 8 * 100 + 100 * 5 + 28;
-        assert_eq!(update(&budget, 0, 2_000).await.headroom_bytes, 2_000 - needed_bytes);
-    }
-}
+mod tests;

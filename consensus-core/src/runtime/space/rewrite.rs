@@ -49,7 +49,7 @@ impl RewriteSchedule {
         // Neither a copy nor its original is copied again, so a pass leaves the headroom unchanged.
         let uncopied_bytes = (log_usage.length() - log_usage.unused + backlog_bytes)
             .saturating_sub(2 * self.duplicate_bytes);
-        Claim { temporary_bytes: 0, permanent_bytes: uncopied_bytes + backlog_bytes }
+        Claim { permanent_bytes: uncopied_bytes + backlog_bytes, ..Claim::default() }
     }
 
     /// Like [`claim`](Self::claim), for a participant in atomic commit. Its resource may log a
