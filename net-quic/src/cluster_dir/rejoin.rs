@@ -4,7 +4,7 @@ use super::ClusterDir;
 use crate::{
     HostAddress, explain,
     membership::{Change, ChangeOptions, DiskReplacement, ReplaceError},
-    node::{OfflineDirectory, StartError},
+    node::{OfflineDirectory, StartError, check_not_old_copy},
     transport::snapshots::blocking,
 };
 use consensus_core::{NodeId, runtime::Runnable};
@@ -19,7 +19,7 @@ impl ClusterDir {
     ///
     /// The old directory is [renamed](OfflineDirectory::archive). If it is intact and the groups
     /// have admitted it, it is kept instead. To replace such a directory, move it away first.
-    /// Only the running node's `is_directory_accepted` shows whether a kept directory is an old copy.
+    /// The call fails if the peers take a kept directory for an old copy.
     ///
     /// ```no_run
     /// # use consensus_core::{NodeId, kv::store::KeyValue};
@@ -58,7 +58,8 @@ impl ClusterDir {
             Ok::<_, ReplaceError>((directory, intact_disk))
         });
         let (directory, intact_disk) = verification.await?;
-        if !intact_disk.is_some_and(|intact_disk| replacement.is_admitted(&intact_disk)) {
+        let is_kept = intact_disk.is_some_and(|intact_disk| replacement.is_admitted(&intact_disk));
+        if !is_kept {
             let configured_address =
                 self.contacts.get(&node).or(self.addresses.get(&node)).copied();
             let to_host_address = |address| HostAddress::try_from(address).ok();
@@ -71,6 +72,15 @@ impl ClusterDir {
             tracing::warn!("{advice}");
         }
         let running_node = start.await?;
+        // The groups list an old copy as a voter already, so its promotion would succeed.
+        if is_kept {
+            let is_accepted = replacement.wait_until_accepted().await;
+            let data_dir = self.data(node);
+            blocking(move || check_not_old_copy(&data_dir)).await?;
+            if !is_accepted {
+                return Err(ReplaceError::NotAccepted { node, dir: self.data(node) });
+            }
+        }
         operator.ensure(&Change::Promote(node), options).await?;
         Ok(running_node)
     }

@@ -1,16 +1,20 @@
 //! Replaces the lost or damaged disk of a member.
 
-use super::{Change, ChangeError, ChangeOptions, Membership, survey::Survey};
+use super::{
+    Change, ChangeError, ChangeOptions, Membership,
+    survey::{STATUS_TIMEOUT, Survey},
+};
 use crate::{
     Client, HostAddress, NetError, member_at,
     node::{self, IntactDisk, OfflineDirectory, StartError},
     transport::{deadline, snapshots::blocking},
 };
 use consensus_core::{
-    DiskId, GroupId, Index, NodeId,
+    DiskId, GroupId, Index, NodeId, majority,
     platform::NodeBug,
     storage::wal::{FormatError, OpenError},
 };
+use futures_util::future::join_all;
 use std::{collections::BTreeMap, io, path::PathBuf, time::Duration};
 use tokio::time::{Instant, sleep};
 
@@ -50,6 +54,18 @@ pub enum ReplaceError {
         link: PathBuf,
         /// The symlink's target.
         target: PathBuf,
+    },
+    /// The directory was intact and kept, but neither a leader nor a majority has accepted it in time.
+    #[error(
+        "the peers of node {node} have not accepted {}, which may be an old copy; the node's log has \
+         the reason. If the other nodes serve the newest data, move the directory away and repeat",
+        dir.display()
+    )]
+    NotAccepted {
+        /// The node that was started.
+        node: NodeId,
+        /// Its data directory.
+        dir: PathBuf,
     },
     /// The old directory cannot be renamed, perhaps because it is a mount point.
     #[error("cannot rename {}; keep the data in a subdirectory of it, or in another directory", dir.display())]
@@ -174,6 +190,44 @@ impl<'a> DiskReplacement<'a> {
         (intact_disk.owner.cluster, intact_disk.owner.node) == (self.operator.cluster(), self.node)
             && self.memberships.iter().all(lists_replica)
             && !NodeBug::RepeatedWipe.is_planted()
+    }
+
+    /// Waits until the started node is connected to a leader or a majority, and returns whether it is.
+    /// Nodes connect only if they accept each other's history.
+    pub(crate) async fn wait_until_accepted(&self) -> bool {
+        let deadline = deadline::from_now(self.options.timeout);
+        loop {
+            let peers = self.connected_peers().await;
+            let is_accepted = |membership: &Membership| {
+                let voters = || membership.members.iter().filter(|(_, info)| info.is_voter);
+                let supporters = voters().filter(|(id, _)| **id == self.node || peers.contains(id));
+                supporters.count() >= majority(voters().count())
+                    || membership.leaders.iter().any(|leader| peers.contains(leader))
+            };
+            if self.memberships.values().all(is_accepted) {
+                return true;
+            }
+            if Instant::now() >= deadline {
+                return false;
+            }
+            sleep(LEADER_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Prefers the node's own report, because a peer may still list its previous process. But the
+    /// operator may have no address of a node that has joined.
+    async fn connected_peers(&self) -> Vec<NodeId> {
+        if let Ok(status) = self.operator.status(self.node, STATUS_TIMEOUT).await {
+            return status.connected.into_iter().map(NodeId).collect();
+        }
+        let peers = self.operator.nodes().filter(|peer| *peer != self.node);
+        let requests: Vec<_> =
+            peers.map(|peer| self.operator.status(peer, STATUS_TIMEOUT)).collect();
+        let statuses = join_all(requests).await.into_iter().flatten();
+        statuses
+            .filter(|status| status.connected.contains(&self.node.0))
+            .map(|status| NodeId(status.node))
+            .collect()
     }
 
     /// [Archives](OfflineDirectory::archive) the directory and formats a new one. Every group then

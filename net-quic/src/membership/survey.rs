@@ -12,7 +12,7 @@ use std::{
 };
 use tokio::time::{Instant, sleep};
 
-const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 type StatusResult = Result<NodeStatus, CallError>;
 

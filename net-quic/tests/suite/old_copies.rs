@@ -13,6 +13,7 @@ use consensus_core::{
 };
 use net_quic::{
     Role, member,
+    membership::ChangeOptions,
     node::{self, Durability, ReplicaNode, ReplicaSettings, Settings, StartError},
     testing::TestDir,
 };
@@ -264,6 +265,10 @@ fn a_damaged_lineage_is_reported_and_an_older_log_beside_an_intact_one_is_an_old
             let error = net_quic::explain(&nodes.start_copy(&copy_dir).await.unwrap_err());
             assert!(error.contains(expected_text), "{error}");
         }
+        // The remedy for a damaged file.
+        fs::remove_file(nodes.dir.data(NodeId(3)).join("lineage")).unwrap();
+        nodes.start(3).await;
+        nodes.commit_command().await;
     });
 }
 
@@ -428,4 +433,32 @@ fn a_healthy_node_votes_again_after_a_restart_or_once_its_accuser_is_repaired() 
             nodes.commit_command().await;
         });
     }
+}
+
+#[test]
+fn rejoin_fails_on_a_directory_from_a_drill_until_it_is_moved_away() {
+    in_virtual_time(async {
+        let mut nodes = Nodes::after_restore_drill().await;
+        nodes.start_all(&[1, 2, 3], false, 7).await;
+        nodes.stop(3).await;
+        let id = NodeId(3);
+        let data_dir = nodes.dir.data(id);
+        fs::remove_dir_all(&data_dir).unwrap();
+        fs::rename(nodes.drill_dir(3), &data_dir).unwrap();
+        let rejoin = async || {
+            let mut options = ChangeOptions::default();
+            options.timeout = CONNECT_TIME;
+            let start = nodes.start_with(3, |_| {});
+            nodes.dir.rejoin::<Raft, _>(id, &Default::default(), &options, start).await
+        };
+        let error = rejoin().await.map(drop).unwrap_err();
+        assert!(error.to_string().contains("may be an old copy"), "{error}");
+        // The node that the call has dropped closes its directory in the background.
+        sleep(CONNECT_TIME).await;
+        fs::rename(&data_dir, nodes.drill_dir(3)).unwrap();
+        let node = rejoin().await.unwrap();
+        nodes.running_nodes.insert(3, node);
+        nodes.stop(2).await;
+        nodes.commit_command().await;
+    });
 }
