@@ -81,6 +81,8 @@ fn a_directory_accepts_a_first_name_and_a_rollback_but_no_other_application() {
         start_and_stop(CUSTOM_APPLICATION).await;
         assert_belongs_to("orders", start(&cluster, "billing").await);
         start_and_stop("orders").await;
+        fs::remove_file(cluster.data(NODE_1).join("settings")).unwrap();
+        start_and_stop("billing").await;
     });
 }
 

@@ -233,3 +233,29 @@ fn a_change_that_is_already_made_succeeds() {
         assert!(!cluster.ensure(Change::Remove(id)).await);
     });
 }
+
+/// The steps of `docs/operating/old-copy.md`, after members of an abandoned cluster have called.
+#[test]
+fn deleting_the_line_grown_lets_an_outgrown_node_serve() {
+    Simulation::new(1).check(async |world| {
+        let cluster = GrownCluster::start(world.clone(), None).await;
+        cluster.lose_disk().await;
+        cluster.format(NODE_1);
+        world.start(NODE_1);
+        sleep(Duration::from_secs(12)).await;
+        for id in [2, 3].map(NodeId) {
+            world.crash(id).await;
+        }
+        for deletes_line in [false, true] {
+            world.crash(NODE_1).await;
+            if deletes_line {
+                let file = cluster.dir.data(NODE_1).join("bootstrap");
+                let text = fs::read_to_string(&file).unwrap();
+                fs::write(file, text.replace("grown 0\n", "")).unwrap();
+            }
+            world.start(NODE_1);
+            sleep(Duration::from_secs(8)).await;
+            assert_eq!(cluster.is_serving().await, deletes_line);
+        }
+    });
+}

@@ -91,9 +91,8 @@ fn spawn_payment(bank: &Bank<Server, Server>, name: &str) -> JoinHandle<Receipt>
     tokio::task::spawn_blocking(bank.payment_job(name, 10))
 }
 
-/// Both databases hold a prepared payment, and the disk with its decision is lost. An operator
-/// settles it, and the databases continue in a new cluster.
-pub(crate) async fn the_coordinator_is_lost_for_good() {
+/// Both databases hold a prepared payment, and the coordinator is down.
+async fn start_bank_with_payment_in_doubt() -> (Bank<Server, Server>, JoinHandle<Receipt>) {
     let mut bank = start_bank().await;
     spawn_payment(&bank, "food").await.unwrap();
     // Wait until both databases have applied it, or it could be mistaken for the next one.
@@ -113,12 +112,39 @@ pub(crate) async fn the_coordinator_is_lost_for_good() {
         (has_coordinator_exited && prepared_counts == (1, 1)).then_some(())
     })
     .await;
+    (bank, payment)
+}
+
+/// The steps of `docs/operating/old-copy.md` for a cluster of which only volume snapshots are left.
+pub(crate) async fn databases_continue_without_any_usable_directory() {
+    let (mut bank, payment) = start_bank_with_payment_in_doubt().await;
+    for node in [PAYER, PAYEE] {
+        bank.kill(Victim::Node(node));
+    }
+    for server in [&bank.payer, &bank.payee] {
+        for name in server.query("SELECT gid FROM pg_prepared_xacts").await {
+            server.query(&format!("COMMIT PREPARED '{name}'")).await;
+        }
+    }
+    assert_continues_in_a_new_cluster(bank, payment).await;
+}
+
+/// The disk with the decision is lost, so an operator settles the payment.
+pub(crate) async fn the_coordinator_is_lost_for_good() {
+    let (bank, payment) = start_bank_with_payment_in_doubt().await;
     for node in ["2", "3"] {
         let in_doubt_listing = bank.nodes.ask(&["in-doubt", node]).unwrap();
         let (transaction, _) = in_doubt_listing.split_once(' ').unwrap();
         let settle_args = ["settle", node, transaction, "commit"];
         assert_eq!(bank.nodes.ask(&settle_args), Ok(String::new()));
     }
+    assert_continues_in_a_new_cluster(bank, payment).await;
+}
+
+async fn assert_continues_in_a_new_cluster(
+    mut bank: Bank<Server, Server>,
+    payment: JoinHandle<Receipt>,
+) {
     wait_until("nothing is prepared", async || {
         let prepared_counts =
             (bank.payer.prepared_count().await, bank.payee.prepared_count().await);
