@@ -246,6 +246,8 @@ pub use util::hashed;
 #[doc(hidden)]
 pub use util::hot_vec;
 pub use util::ignored_in_eq::IgnoredInEq;
+#[doc(hidden)]
+pub use util::prefetch;
 pub use util::quantity;
 #[doc(hidden)]
 pub use util::sorted;

@@ -8,6 +8,7 @@ use alloc::{
 };
 use consensus_core::{
     Algorithm, Boot, Contract, Dependency, Members, NodeId, Timeouts,
+    contract::register::Request,
     service::{DiskUse, register::RegisterService},
 };
 use core::{ops::RangeInclusive, time::Duration};
@@ -36,6 +37,27 @@ impl Algorithm for Paxos {
 
     fn service(options: &Options, _: &Members, node: NodeId, _: Boot) -> RegisterService {
         RegisterService::new(node, options.service)
+    }
+
+    #[inline]
+    fn prefetch_messages<'a>(&'a self, messages: impl Iterator<Item = &'a Message>) {
+        self.slots.prefetch(messages.filter_map(|message| match message {
+            Message::Prepare { instance, .. }
+            | Message::Promise { instance, .. }
+            | Message::Accept { instance, .. }
+            | Message::Accepted { instance, .. }
+            | Message::Chosen { instance, .. } => Some(&instance.key),
+            Message::Query { key, .. } => Some(key),
+            Message::Reject { .. } | Message::Superseded { .. } | Message::Report { .. } => None,
+        }));
+    }
+
+    fn prefetch_requests(&self, requests: &[Request]) {
+        self.slots.prefetch(requests.iter().filter_map(|request| match request {
+            Request::Propose { instance, .. } => Some(&instance.key),
+            Request::Read { key, .. } => Some(key),
+            Request::Cancel { .. } | Request::Forget { .. } => None,
+        }));
     }
 
     fn draw(members: &Members, rng: &mut dyn FnMut(RangeInclusive<u64>) -> u64) -> Options {

@@ -16,7 +16,8 @@ use consensus_core::{
     Unsynced,
     contract::register::{Event, Key, Request},
     hashed::HashedMap,
-    sorted::SortedSet,
+    prefetch,
+    sorted::{SequenceMap, SortedSet},
 };
 
 /// One node of single-decree Paxos, for any number of instances.
@@ -36,9 +37,9 @@ pub struct Paxos {
     /// The numbers of the pending reads of each key.
     pub(crate) read_numbers_by_key: HashedMap<Key, Vec<u64>>,
     /// Maps the number of each pending proposal, which its timers carry, to its slot.
-    pub(crate) proposal_slots: HashedMap<u64, SlotId>,
+    pub(crate) proposal_slots: SequenceMap<u64, SlotId>,
     /// The proposal or read that each pending request waits for.
-    pub(crate) pending_requests: HashedMap<Token, PendingOperation>,
+    pub(crate) pending_requests: SequenceMap<Token, PendingOperation>,
     /// Responses of the local acceptor. Each counts only once its record is durable.
     pub(crate) unsynced_responses: Unsynced<LocalResponse>,
     /// Peers that have sent nothing since the driver reported them as unreachable.
@@ -111,10 +112,10 @@ impl Protocol for Paxos {
             ballot_template,
             slots,
             reclaim_cursor: None,
-            proposal_slots: HashedMap::new(),
+            proposal_slots: SequenceMap::new(),
             reads: HashedMap::new(),
             read_numbers_by_key: HashedMap::new(),
-            pending_requests: HashedMap::new(),
+            pending_requests: SequenceMap::new(),
             lost_peers: SortedSet::new(),
             unsynced_responses: Unsynced::new(last_lsn),
             silent_peers: SortedSet::new(),
@@ -141,6 +142,7 @@ impl Protocol for Paxos {
                 let Some(response) = self.unsynced_responses.settle(lsn).next() else {
                     break;
                 };
+                self.prefetch_local_responses();
                 self.on_local_response(response, effects);
             },
             Input::Unreachable(node) => self.on_unreachable(node, effects),
@@ -213,6 +215,19 @@ impl Paxos {
                 let report = Report { version, accepted, chosen };
                 self.on_report(from, read, report, effects);
             }
+        }
+    }
+
+    fn prefetch_local_responses(&self) {
+        let responses = self.unsynced_responses.pending();
+        if prefetch::starts_batch(responses.len()) {
+            let batch = responses.take(prefetch::BATCH_LEN);
+            self.slots.prefetch_slots(batch.filter_map(|response| match response {
+                LocalResponse::Promise { slot, .. } | LocalResponse::Acceptance { slot, .. } => {
+                    Some(*slot)
+                }
+                LocalResponse::Report { .. } => None,
+            }));
         }
     }
 

@@ -8,6 +8,7 @@ use alloc::{boxed::Box, vec::Vec};
 use consensus_core::{
     contract::register::{Key, Version},
     hashed::KeyIndex,
+    prefetch::{load, load_bytes, load_shared, stage},
     wire::kept,
 };
 use core::ops::{Index, IndexMut};
@@ -52,6 +53,41 @@ impl Slots {
 
     pub(crate) fn find(&self, key: &Key) -> Option<SlotId> {
         self.ids.get(key).map(SlotId)
+    }
+
+    /// Loads the slots of `keys` into the CPU cache.
+    #[inline]
+    pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a Key>) {
+        self.prefetch_slots(self.ids.candidates(keys.map(|key| &key[..])).map(SlotId));
+    }
+
+    #[inline]
+    pub(crate) fn prefetch_slots(&self, ids: impl Iterator<Item = SlotId>) {
+        let slots = stage(ids.map(|id| &self[id]));
+        for slot in slots.clone() {
+            load((slot.key.len(), slot.register.version, slot.register.accepted_version()));
+            load((slot.learned.as_ref().map(|learned| learned.version), slot.seniority));
+        }
+        for slot in slots.clone() {
+            if let Some(proposal) = &slot.proposal {
+                load((
+                    proposal.version,
+                    proposal.ballot,
+                    proposal.value.len(),
+                    proposal.responders(),
+                ));
+                load_shared(&slot.key);
+            }
+            if let Some(learned) = &slot.learned {
+                load_shared(&learned.acceptance.value);
+            }
+        }
+        for slot in slots {
+            if let Some(proposal) = &slot.proposal {
+                load_bytes(&proposal.value);
+                load(proposal.waiters.first().copied());
+            }
+        }
     }
 
     pub(crate) fn get(&self, key: &Key) -> Option<&Slot> {

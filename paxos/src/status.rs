@@ -72,7 +72,11 @@ impl Paxos {
             learned: self.slots.learned_count,
             proposals: self.proposal_slots.len(),
             reads: self.reads.len(),
-            ballot: self.proposal_slots.max_of(|_, slot| Some(self.slots.proposal(*slot)?.ballot)),
+            ballot: self
+                .proposal_slots
+                .values()
+                .filter_map(|slot| Some(self.slots.proposal(*slot)?.ballot))
+                .max(),
             rounds: self.counters.rounds,
             preempted: self.counters.preempted,
             refused: self.counters.refused,

@@ -53,6 +53,12 @@ pub trait StateMachine {
         result.extend_from_slice(&self.apply(index, command));
     }
 
+    /// Loads the state that `commands` may soon need into the CPU cache. Must have no other effect.
+    #[doc(hidden)]
+    fn prefetch_commands(&self, commands: &[&[u8]]) {
+        let _ = commands;
+    }
+
     /// Called after the last command of a batch, before any of the batch's results is returned and
     /// before the next query or snapshot. A state machine that keeps its state on disk can open a
     /// transaction in [`apply`](Self::apply) and commit it here. Replicas divide the same commands

@@ -4,7 +4,10 @@
 //! *prepared* as soon as it holds them all. A prepared holder has voted yes, so its locks cannot be
 //! preempted.
 
-use crate::{contract::atomic_commit::Transaction, hashed::HashedMap, sorted::SequenceMap};
+use crate::{
+    contract::atomic_commit::Transaction, hashed::HashedMap, sorted::SequenceMap,
+    util::short_list::ShortList,
+};
 use alloc::{collections::BTreeSet, vec::Vec};
 use core::ops::Bound;
 
@@ -42,7 +45,7 @@ pub enum Verdict {
 #[derive(Clone, Debug)]
 struct LockRequest {
     age: Age,
-    accounts: Vec<u64>,
+    accounts: ShortList<u64>,
     /// The length of the prefix of `accounts` that the transaction holds.
     held_count: usize,
 }
@@ -87,7 +90,8 @@ impl Locks {
         };
         let held_count = accounts.iter().take_while(|account| try_lock(**account)).count();
         let is_granted = held_count == accounts.len();
-        self.requests.insert(transaction, LockRequest { age, accounts, held_count });
+        self.requests
+            .insert(transaction, LockRequest { age, accounts: accounts.into(), held_count });
         if is_granted {
             return verdicts.push(Verdict::Granted(transaction));
         }
@@ -105,8 +109,10 @@ impl Locks {
             self.holders.insert(*account, transaction);
         }
         let held_count = accounts.len();
-        self.requests
-            .insert(transaction, LockRequest { age: (age, transaction), accounts, held_count });
+        self.requests.insert(
+            transaction,
+            LockRequest { age: (age, transaction), accounts: accounts.into(), held_count },
+        );
     }
 
     /// Releases all locks of a transaction and offers them to the waiters.
@@ -115,6 +121,11 @@ impl Locks {
         if !self.waiting.is_empty() {
             self.offer_locks_to_waiters(verdicts);
         }
+    }
+
+    /// Loads the held locks of `accounts` into the CPU cache.
+    pub(crate) fn prefetch(&self, accounts: impl Iterator<Item = u64>) {
+        self.holders.candidates(accounts).for_each(|holder| crate::prefetch::load(holder.sequence));
     }
 
     /// Whether a transaction holds the lock of `account`.

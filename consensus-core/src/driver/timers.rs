@@ -58,6 +58,14 @@ impl<T, D: Default> Default for TimerQueue<T, D> {
     }
 }
 
+#[cfg(feature = "runtime")]
+impl<T: Copy + Ord + Hash> TimerQueue<T> {
+    /// Loads the deadlines of `timers` into the CPU cache.
+    pub(crate) fn prefetch(&self, timers: impl Iterator<Item = T>) {
+        self.deadlines.candidates(timers).for_each(|deadline| crate::prefetch::load(*deadline));
+    }
+}
+
 impl<T: Copy + Ord, D: Deadlines<T>> TimerQueue<T, D> {
     pub(crate) fn set(&mut self, timer: T, deadline: Time) {
         let previous_deadline = self.deadlines.insert(timer, deadline);

@@ -492,6 +492,18 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         false
     }
 
+    /// Loads the state that the next `messages` need into the CPU cache. Must have no other effect.
+    #[doc(hidden)]
+    fn prefetch_messages<'a>(&'a self, messages: impl Iterator<Item = &'a Self::Message>) {
+        let _ = messages;
+    }
+
+    /// Like `prefetch_messages`, for requests.
+    #[doc(hidden)]
+    fn prefetch_requests(&self, requests: &[Self::Request]) {
+        let _ = requests;
+    }
+
     /// The leader or coordinator, as far as this node knows: the target that fault specifications
     /// call `leader` and `coordinator`. `None` if no node is special.
     fn leader(&self) -> Option<NodeId>;

@@ -49,6 +49,12 @@ impl<T> Unsynced<T> {
         self.pending_facts.retain(|(_, fact)| should_keep(fact));
     }
 
+    /// The facts that are still waiting, oldest first.
+    #[doc(hidden)]
+    pub fn pending(&self) -> impl ExactSizeIterator<Item = &T> {
+        self.pending_facts.iter().map(|(_, fact)| fact)
+    }
+
     /// Whether no fact is waiting.
     #[must_use]
     pub fn is_empty(&self) -> bool {

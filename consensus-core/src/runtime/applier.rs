@@ -17,7 +17,7 @@ use super::{
     stats::Counters,
 };
 use crate::{
-    Algorithm, Time,
+    Algorithm, Time, prefetch,
     service::{
         Answer, CallId, Compaction, Group, Outbox, Refusal, Service, SnapshotOrder, SnapshotReport,
         failure_of,
@@ -204,11 +204,17 @@ impl<A: Algorithm> ServiceRunner<A> {
         if !self.abandoned_calls.is_empty() {
             self.drop_abandoned_calls();
         }
-        let mut queued_calls = mem::take(&mut self.queued_calls);
-        for queued_call in queued_calls.drain(..self.batch_calls_max.min(queued_calls.len())) {
+        for _ in 0..self.batch_calls_max {
+            if prefetch::starts_batch(self.queued_calls.len()) {
+                let batch: [_; prefetch::BATCH_LEN] =
+                    core::array::from_fn(|index| &self.queued_calls[index].call);
+                self.service.prefetch_calls(&batch);
+            }
+            let Some(queued_call) = self.queued_calls.pop_front() else {
+                break;
+            };
             self.handle_call(now, queued_call);
         }
-        self.queued_calls = queued_calls;
         for id in self.abandoned_calls.drain(..) {
             if self.calls.release(id) {
                 self.open_call_count -= 1;
@@ -314,9 +320,13 @@ impl<A: Algorithm> ServiceRunner<A> {
         events: &mut Vec<A::Event>,
         is_stopping: impl Fn() -> bool,
     ) {
-        for event in events.drain(..) {
+        let mut events = events.drain(..);
+        while let Some(event) = events.next() {
             if self.failure.is_some() || is_stopping() {
                 continue;
+            }
+            if let Some(batch) = prefetch::next_batch(events.as_slice()) {
+                self.service.prefetch_events(batch);
             }
             // Calls to this node are rejected by now, but those to other nodes still bring work.
             if self.calls.reports().budget().is_overdrawn()

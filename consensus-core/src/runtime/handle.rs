@@ -251,6 +251,8 @@ impl Calls {
             return;
         }
         queue.delayed_until = None;
+        // Rewinds the ring buffer to the part that is most likely still cached.
+        calls.clear();
         mem::swap(&mut queue.calls, calls);
         (queue.body_bytes, queue.has_rejected_call) = (0, false);
         abandoned_calls.append(&mut queue.abandoned_call_ids);

@@ -98,25 +98,22 @@ impl<M> Inbox<M> {
     {
         let accounted_bytes = u32::try_from(message_bytes).unwrap_or(u32::MAX);
         let class = message.class();
-        let mut received_message = Some((from, accounted_bytes, message));
         loop {
-            // Create this before checking the lane, so that a notification in between is not lost.
-            let space_freed = self.0.space_freed.notified();
-            {
+            let space_freed = {
                 let mut lanes = lock(&self.0.lanes);
                 if lanes.is_stopped {
                     return Err(Stopped);
                 }
-                if self.has_capacity(lanes.lane(class), message_bytes)
-                    && let Some(received_message) = received_message.take()
-                {
-                    lanes.push(class, received_message);
+                if self.has_capacity(lanes.lane(class), message_bytes) {
+                    lanes.push(class, (from, accounted_bytes, message));
                     drop(lanes);
                     self.0.wakeups.notify();
                     return Ok(());
                 }
                 lanes.has_waiters = true;
-            }
+                // Create this under the lock, so that no notification is lost.
+                self.0.space_freed.notified()
+            };
             space_freed.await;
         }
     }
@@ -271,6 +268,8 @@ impl<M> Lane<M> {
     }
 
     fn swap(&mut self, empty_queue: &mut VecDeque<ReceivedMessage<M>>) {
+        // Rewinds the ring buffer to the part that is most likely still cached.
+        empty_queue.clear();
         mem::swap(&mut self.messages, empty_queue);
         self.bytes = 0;
     }

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     Algorithm, Effects, Epoch, Gate, Input, Lsn, NodeId, Time, Wire, admission::Roster,
-    driver::timers::TimerQueue,
+    driver::timers::TimerQueue, prefetch,
 };
 use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
 use core::{mem, pin::Pin, time::Duration};
@@ -481,7 +481,11 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         }
         if !self.holds_requests() {
             self.batch_input_count += earlier_request_count;
-            for request in self.requests.drain(..) {
+            let mut requests = self.requests.drain(..);
+            while let Some(request) = requests.next() {
+                if let Some(batch) = prefetch::next_batch(requests.as_slice()) {
+                    self.protocol.prefetch_requests(batch);
+                }
                 let proposed_bytes = A::proposed_bytes(&request).unwrap_or(0);
                 self.housekeeping.space.proposals.on_proposal(proposed_bytes);
                 let received_snapshot = super::space::received_snapshot::<A>(&request);
@@ -555,7 +559,14 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         ] {
             let message_count = lane.len().min(message_budget).min(lane_messages_max);
             message_budget -= message_count;
-            for (from, _, message) in lane.drain(..message_count) {
+            for _ in 0..message_count {
+                if prefetch::starts_batch(lane.len()) {
+                    let batch = lane.range(..prefetch::BATCH_LEN);
+                    self.protocol.prefetch_messages(batch.map(|(_, _, message)| message));
+                }
+                let Some((from, _, message)) = lane.pop_front() else {
+                    break;
+                };
                 // A message that can wait was piggybacked on another and does not indicate load.
                 self.batch_input_count += usize::from(!message.can_wait());
                 self.protocol.handle(now, Input::Receive { from, message }, &mut self.effects);

@@ -104,6 +104,10 @@ impl<S: StateMachine> StateMachine for Shared<S> {
         self.state_mut().apply_into(index, command, result);
     }
 
+    fn prefetch_commands(&self, commands: &[&[u8]]) {
+        self.state().prefetch_commands(commands);
+    }
+
     fn end_batch(&mut self) {
         self.state_mut().end_batch();
     }

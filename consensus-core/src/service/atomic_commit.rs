@@ -14,6 +14,8 @@ use crate::{
     bank::{Operation, Outcome, Work},
     contract::atomic_commit::{self, AbortReason, Event, Kept, Request, Transaction, Vote},
     kv::encode,
+    prefetch::load_bytes,
+    util::arena::Arena,
     wire::Wire,
 };
 use alloc::{collections::BTreeMap, format, vec::Vec};
@@ -75,6 +77,7 @@ pub struct CommitService {
     operator_requests: OperatorRequests,
     /// The bank's output. Empty between events.
     votes: Votes,
+    arena: Arena,
     /// The limits from which the service was created, if any.
     limits: Option<Limits>,
 }
@@ -90,6 +93,7 @@ impl CommitService {
             blocked_transactions: BTreeMap::new(),
             operator_requests: OperatorRequests::new(),
             votes: Votes::new(),
+            arena: Arena::new(),
             limits: None,
         }
     }
@@ -163,7 +167,7 @@ impl CommitService {
                 Outcome::Aborted { transaction, reason: abort_text(reason) }
             }
         };
-        out.answer(id, Answer::Done(encode(&outcome)));
+        out.answer(id, Answer::Done(self.arena.encode(|bytes| outcome.encode(bytes))));
     }
 }
 
@@ -212,6 +216,22 @@ where
         decline_prepare(event)
     }
 
+    fn prefetch_calls(&self, calls: &[&Call]) {
+        calls.iter().for_each(|call| load_bytes(&call.body));
+    }
+
+    fn prefetch_events(&self, events: &[Event]) {
+        for event in events {
+            if let Event::Prepare { work, .. } = event {
+                load_bytes(work);
+            }
+        }
+        self.bank.prefetch(events.iter().filter_map(|event| match event {
+            Event::Commit { transaction, .. } => Some(*transaction),
+            _ => None,
+        }));
+    }
+
     fn call(&mut self, _now: Time, call: Call, out: &mut Outbox<P>) {
         if self.bank.restore_failure().is_some() {
             return out.answer(call.id, Answer::Refused(Refusal::ShuttingDown));
@@ -223,7 +243,8 @@ where
         }
         match Operation::decode(call.body.clone()) {
             Ok(Operation::Transfer { age, updates, note }) => {
-                self.begin(call.id, Work::encode_per_node(age, updates, &note), out);
+                let work = Work::encode_per_node(age, updates, &note, &mut self.arena);
+                self.begin(call.id, work, out);
             }
             Ok(Operation::Audit {}) => {
                 let (changed_balances, prepared) = self.bank.holdings();

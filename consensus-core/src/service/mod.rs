@@ -291,6 +291,18 @@ pub trait Service<P: Protocol> {
     /// Handles an event from the protocol.
     fn event(&mut self, now: Time, event: P::Event, out: &mut Outbox<P>);
 
+    /// Loads the state that the next `calls` need into the CPU cache. Must have no other effect.
+    #[doc(hidden)]
+    fn prefetch_calls(&self, calls: &[&Call]) {
+        let _ = calls;
+    }
+
+    /// Like `prefetch_calls`, for events.
+    #[doc(hidden)]
+    fn prefetch_events(&self, events: &[P::Event]) {
+        let _ = events;
+    }
+
     /// Handles an operator's request. The response may be produced now, later or, after a crash,
     /// never. Only for services with membership or leadership to manage.
     fn manage(&mut self, now: Time, id: CallId, request: Manage, out: &mut Outbox<P>) {

@@ -45,10 +45,13 @@ pub use envelope::{Envelope, Identity};
 
 use super::{Answer, Call, CallId, Outbox, Refusal, Service, exceeds_pending_bytes};
 use crate::{
-    NodeId, Protocol, Sequence, Time, Token,
+    NodeId, Protocol, Sequence, Time, Token, Wire as _,
     contract::register::{Event, Instance, Key, Reason, Request, Version},
     hashed::HashedMap,
     kv::{self, Operation, Outcome},
+    prefetch::{load, load_bytes, stage},
+    sorted::SequenceMap,
+    util::{arena::Arena, short_list::ShortList},
 };
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -92,13 +95,14 @@ pub struct RegisterService {
     limits: Limits,
     last_token: u64,
     queues: HashedMap<Key, Queue>,
-    /// The key of each request in flight.
-    keys_by_token: HashedMap<Token, Key>,
+    /// The requests in flight, with their keys.
+    requests: SequenceMap<Token, (Key, InFlightRequest)>,
     /// For each pending call, its key and the size of the value that it would write.
     pending_calls: HashedMap<CallId, (Key, usize)>,
     /// The sum of those sizes.
     pending_bytes: usize,
     cache: Cache,
+    arena: Arena,
 }
 
 /// The output buffers and the current time, while a call or an event is handled.
@@ -123,10 +127,11 @@ impl RegisterService {
             limits,
             last_token: 0,
             queues: HashedMap::new(),
-            keys_by_token: HashedMap::new(),
+            requests: SequenceMap::new(),
             pending_calls: HashedMap::new(),
             pending_bytes: 0,
             cache: Cache::new(limits.cached_keys_max),
+            arena: Arena::new(),
         }
     }
 
@@ -206,7 +211,7 @@ impl RegisterService {
                 if let Some(queue) = self.queues.get_mut(key) {
                     jobs.extend(queue.take_leading_gets());
                 }
-                self.read(key, jobs, sink);
+                self.read(key, jobs.into(), sink);
             }
             JobKind::Put { .. } => self.put(key, job, sink),
             JobKind::CompareAndSet { expected: expected_version, .. } => {
@@ -218,7 +223,7 @@ impl RegisterService {
                 {
                     self.propose(key, job, expected_version.next(), sink);
                 } else {
-                    self.read(key, alloc::vec![job], sink);
+                    self.read(key, ShortList::One(job), sink);
                 }
             }
         }
@@ -239,7 +244,7 @@ impl RegisterService {
             Lookup::New => Some(Version::ZERO),
         };
         let Some(newest_version) = newest_version else {
-            return self.read(key, alloc::vec![job], sink);
+            return self.read(key, ShortList::One(job), sink);
         };
         if sink.now.since(job.arrived_at) > PUT_TIMEOUT {
             let response = match job.is_proposed {
@@ -254,13 +259,14 @@ impl RegisterService {
     fn submit_request(
         &mut self,
         key: &Key,
+        token: Token,
         in_flight: InFlightRequest,
         request: Request,
         sink: &mut Sink<'_>,
     ) {
-        self.keys_by_token.insert(in_flight.token, key.clone());
+        self.requests.insert(token, (key.clone(), in_flight));
         self.queues.get_or_insert_with(key, || (key.clone(), Queue::default())).in_flight =
-            Some(in_flight);
+            Some(token);
         sink.requests.push(request);
     }
 
@@ -269,12 +275,12 @@ impl RegisterService {
         Token(self.last_token)
     }
 
-    fn read(&mut self, key: &Key, jobs: Vec<Job>, sink: &mut Sink<'_>) {
+    fn read(&mut self, key: &Key, jobs: ShortList<Job>, sink: &mut Sink<'_>) {
         let token = self.next_token();
-        let in_flight = InFlightRequest { token, jobs, kind: RequestKind::Reading };
+        let in_flight = InFlightRequest { jobs, kind: RequestKind::Reading };
         let read_key = key.clone();
         let request = Request::Read { token, key: read_key };
-        self.submit_request(key, in_flight, request, sink);
+        self.submit_request(key, token, in_flight, request, sink);
     }
 
     /// Proposes `version`. The previous version must be cached or zero.
@@ -290,20 +296,19 @@ impl RegisterService {
             job.kind.value().clone(),
             self.limits.history,
         );
-        let in_flight =
-            InFlightRequest { token, jobs: alloc::vec![job], kind: RequestKind::Proposing };
+        let in_flight = InFlightRequest { jobs: ShortList::One(job), kind: RequestKind::Proposing };
         let request = Request::Propose {
             token,
             instance: Instance { key: key.clone(), version },
-            value: envelope.to_bytes(),
+            value: envelope.to_bytes(&mut self.arena),
         };
-        self.submit_request(key, in_flight, request, sink);
+        self.submit_request(key, token, in_flight, request, sink);
     }
 
     /// Removes and returns the request in flight with this `token`.
     fn take_in_flight(&mut self, token: Token) -> Option<(Key, InFlightRequest)> {
-        let key = self.keys_by_token.remove(&token)?;
-        let in_flight = self.queues.get_mut(&key)?.in_flight.take()?;
+        let (key, in_flight) = self.requests.remove(&token)?;
+        self.queues.get_mut(&key)?.in_flight = None;
         Some((key, in_flight))
     }
 
@@ -321,7 +326,8 @@ impl RegisterService {
     }
 
     fn respond_with_outcome(&mut self, id: CallId, outcome: &Outcome, sink: &mut Sink<'_>) {
-        self.respond(id, Answer::Done(kv::encode(outcome)), sink);
+        let result = self.arena.encode(|out| outcome.encode(out));
+        self.respond(id, Answer::Done(result), sink);
     }
 
     fn respond_written(&mut self, id: CallId, version: Version, sink: &mut Sink<'_>) {
@@ -337,7 +343,7 @@ impl RegisterService {
             Event::Newest { token, key, version, value } => {
                 self.cache.update(&key, version, &value);
                 if let Some((key, in_flight)) = self.take_in_flight(token) {
-                    for job in in_flight.jobs {
+                    for job in in_flight.jobs.into_items() {
                         self.on_read_result(&key, job, version, &value, sink);
                     }
                     self.start_next_job(&key, sink);
@@ -346,7 +352,7 @@ impl RegisterService {
             Event::Superseded { token, instance, offered: was_offered, .. } => {
                 self.cache.invalidate(&instance.key);
                 if let Some((key, mut in_flight)) = self.take_in_flight(token) {
-                    for job in &mut in_flight.jobs {
+                    for job in in_flight.jobs.iter_mut() {
                         job.unresolved_version =
                             was_offered.then_some(instance.version).or(job.unresolved_version);
                     }
@@ -373,7 +379,7 @@ impl RegisterService {
         sink: &mut Sink<'_>,
     ) {
         if let Some((key, in_flight)) = self.take_in_flight(token) {
-            for job in in_flight.jobs {
+            for job in in_flight.jobs.into_items() {
                 self.respond(job.id, response_for(&job, in_flight.kind), sink);
             }
             self.start_next_job(&key, sink);
@@ -392,7 +398,7 @@ impl RegisterService {
         let Some((key, in_flight)) = token.and_then(|token| self.take_in_flight(token)) else {
             return;
         };
-        for job in in_flight.jobs {
+        for job in in_flight.jobs.into_items() {
             // A put proposes version 1 without a read, so an equal write of another node may be of
             // any age. `put` checks that it is still the newest.
             let may_be_old = instance.version == Version(1)
@@ -406,7 +412,7 @@ impl RegisterService {
                 // Try the next version, or a later one if the cache has advanced meanwhile.
                 JobKind::Put { .. } => self.put(&key, job, sink),
                 JobKind::CompareAndSet { .. } | JobKind::Get => {
-                    self.read(&key, alloc::vec![job], sink);
+                    self.read(&key, ShortList::One(job), sink);
                 }
             }
         }
@@ -486,12 +492,13 @@ impl RegisterService {
             return;
         };
         queue.waiting_jobs.retain(|job| job.id != id);
-        if let Some(in_flight) = &mut queue.in_flight {
+        if let Some(token) = queue.in_flight
+            && let Some((_, in_flight)) = self.requests.get_mut(&token)
+        {
             in_flight.jobs.retain(|job| job.id != id);
             if in_flight.jobs.is_empty() {
-                let token = in_flight.token;
                 queue.in_flight = None;
-                self.keys_by_token.remove(&token);
+                self.requests.remove(&token);
                 sink.requests.push(Request::Cancel { token });
             }
         }
@@ -526,6 +533,26 @@ where
 
     fn contract_types() -> Option<super::ContractTypes<P>> {
         Some(super::ContractTypes::Register(|request| request, |event| event))
+    }
+
+    fn prefetch_calls(&self, calls: &[&Call]) {
+        calls.iter().for_each(|call| load(call.body.first().copied()));
+        self.cache.prefetch(calls.iter().filter_map(|call| Some(kv::as_put(&call.body)?.0)), false);
+    }
+
+    fn prefetch_events(&self, events: &[Event]) {
+        let chosen = events.iter().filter_map(|event| match event {
+            Event::Chosen { token, instance, .. } => Some((*token, &instance.key[..])),
+            _ => None,
+        });
+        self.cache.prefetch(chosen.clone().map(|(_, key)| key), true);
+        let requests = stage(chosen.filter_map(|(token, _)| self.requests.get(&token?)));
+        let jobs = stage(requests.clone().filter_map(|(_, request)| request.jobs.first()));
+        jobs.clone().for_each(|job| load_bytes(job.kind.value()));
+        self.pending_calls.candidates(jobs.map(|job| job.id)).for_each(|(key, _)| load(key.len()));
+        self.queues
+            .candidates(requests.map(|(key, _)| key))
+            .for_each(|queue| load(queue.in_flight));
     }
 
     fn call(&mut self, now: Time, call: Call, out: &mut Outbox<P>) {

@@ -8,7 +8,6 @@ mod envelope;
 mod in_flight;
 mod limits;
 mod machine_queries;
-mod results;
 mod saving;
 pub mod session;
 mod stored;
@@ -24,6 +23,7 @@ use super::{
 use crate::{
     ClientId, Epoch, Index, NodeId, Protocol, Sequence, StateMachine, Time, Token,
     contract::replicated_log::{Event, Membership, Request},
+    util::arena::Arena,
 };
 use alloc::{
     boxed::Box,
@@ -36,7 +36,6 @@ use bytes::Bytes;
 use calls::AppendedProposal;
 use checkpoint::Checkpoints;
 use in_flight::InFlightCalls;
-use results::ResultBuffer;
 use session::Sessions;
 use stored::StoredState;
 
@@ -114,7 +113,7 @@ pub struct LogService<S> {
     membership_manager: MembershipManager,
     /// The result of the command that was applied last.
     last_result: Vec<u8>,
-    result_buffer: ResultBuffer,
+    result_buffer: Arena,
 }
 
 impl<S: StateMachine + 'static> LogService<S> {
@@ -161,7 +160,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             pending_call_count: 0,
             membership_manager: MembershipManager::default(),
             last_result: Vec::new(),
-            result_buffer: ResultBuffer::default(),
+            result_buffer: Arena::default(),
         }
     }
 
@@ -251,6 +250,10 @@ where
         let is_query = || self.query_machine(|machine| machine.is_read(&call.body));
         // A query on which the application panics counts as a read; `call` rejects it.
         call.sequence != Sequence(0) && is_query().unwrap_or(true)
+    }
+
+    fn prefetch_calls(&self, calls: &[&Call]) {
+        calls.iter().for_each(|call| crate::prefetch::load(call.body.first().copied()));
     }
 
     fn call(&mut self, now: Time, call: Call, out: &mut Outbox<P>) {

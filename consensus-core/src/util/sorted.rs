@@ -6,6 +6,7 @@
 //! key order, because an insertion here shifts all later entries.
 
 mod node_set;
+mod pages;
 mod sequence;
 
 #[doc(hidden)]
@@ -176,6 +177,11 @@ impl<K: Ord, V> Extend<(K, V)> for SortedMap<K, V> {
 
 impl<K: Ord, V> FromIterator<(K, V)> for SortedMap<K, V> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
+        // A vector that is already sorted keeps its allocation.
+        let entries: Vec<_> = entries.into_iter().collect();
+        if entries.is_sorted_by(|previous, next| previous.0 < next.0) {
+            return Self { entries };
+        }
         let mut map = Self::new();
         map.extend(entries);
         map

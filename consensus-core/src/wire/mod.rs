@@ -221,6 +221,7 @@ impl Decoder {
     ///
     /// # Errors
     /// If bytes remain.
+    #[inline]
     pub fn finish(self, field: &'static str) -> Result<(), DecodeError> {
         match self.remaining() {
             0 => Ok(()),
@@ -312,12 +313,17 @@ impl_varint_field!(NodeId: u16, Boot: u32, GroupId: u32, Token: u64, Lsn: u64, I
 macro_rules! impl_u128_field {
     ($($name:ty),*) => {$(
         impl Field for $name {
+            #[inline]
             fn put(&self, out: &mut Vec<u8>) {
                 out.extend_from_slice(&self.0.to_le_bytes());
             }
+            #[inline]
             fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
-                let mut bytes = [0; 16];
-                bytes.copy_from_slice(&input.slice(16, stringify!($name))?);
+                let Some(&bytes) = input.bytes.first_chunk() else {
+                    let missing = size_of::<u128>() - input.remaining();
+                    return Err(DecodeError::Truncated { what: stringify!($name), missing });
+                };
+                input.bytes.advance(size_of::<u128>());
                 Ok(Self(u128::from_le_bytes(bytes)))
             }
         }

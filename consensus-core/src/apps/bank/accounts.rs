@@ -6,9 +6,11 @@ use crate::{
     bank::{Update, Work, refusal},
     contract::atomic_commit::{Transaction, Vote},
     log::growth,
+    prefetch::{load, stage},
     sorted::{SequenceMap, SequenceSet},
+    util::{arena::Arena, short_list::ShortList},
 };
-use alloc::{format, string::String, vec::Vec};
+use alloc::{borrow::ToOwned, format, string::String, vec::Vec};
 use bytes::Bytes;
 
 /// The votes that a resource has decided on.
@@ -44,6 +46,14 @@ pub(crate) fn undecodable_checkpoint(resource: &str, error: &DecodeError) -> Str
     )
 }
 
+/// The work of a transaction that holds its locks or waits for them.
+#[derive(Clone, Debug)]
+struct PreparedWork {
+    updates: ShortList<Update>,
+    /// The work as it arrived. The vote takes it, because it keeps a receive buffer alive.
+    encoded: Bytes,
+}
+
 /// A set of accounts that all have the same initial balance.
 #[derive(Clone, Debug)]
 pub struct Bank {
@@ -51,7 +61,8 @@ pub struct Bank {
     initial_balance: i64,
     /// Each account's difference from the initial balance. Absent if it is zero.
     balance_deltas: SequenceMap<u64, i64>,
-    prepared: SequenceMap<Transaction, Work>,
+    prepared: SequenceMap<Transaction, PreparedWork>,
+    redo_arena: Arena,
     locks: Locks,
     /// The lock table's output. Empty between calls.
     verdicts: Vec<Verdict>,
@@ -91,6 +102,7 @@ impl Bank {
             initial_balance,
             balance_deltas: SequenceMap::new(),
             prepared: SequenceMap::new(),
+            redo_arena: Arena::new(),
             locks: Locks::new(policy),
             verdicts: Vec::new(),
             sorted_updates: Vec::new(),
@@ -118,7 +130,7 @@ impl Bank {
             delta: *delta,
         });
         let prepared =
-            self.prepared.iter().map(|(transaction, work)| (*transaction, work.updates.clone()));
+            self.prepared.iter().map(|(transaction, work)| (*transaction, work.updates.to_vec()));
         (balance_deltas.collect(), prepared.collect())
     }
 
@@ -128,14 +140,24 @@ impl Bank {
         self.locks.held()
     }
 
+    /// Loads the first balance and lock of each prepared transaction into the CPU cache.
+    pub(crate) fn prefetch(&self, transactions: impl Iterator<Item = Transaction>) {
+        let work = stage(transactions.filter_map(|transaction| self.prepared.get(&transaction)));
+        let accounts = stage(work.filter_map(|work| Some(work.updates.first()?.account)));
+        let balances =
+            stage(accounts.clone().filter_map(|account| self.balance_deltas.get(&account)));
+        balances.for_each(|balance| load(*balance));
+        self.locks.prefetch(accounts);
+    }
+
     fn decide_vote(&mut self, transaction: Transaction) -> Vote {
-        let Some(work) = self.prepared.get(&transaction) else {
+        let Some(work) = self.prepared.get_mut(&transaction) else {
             return Vote::No { reason: Bytes::from_static(refusal::MALFORMED) };
         };
         if work.updates.iter().all(|update| update.delta == 0) {
             return Vote::ReadOnly;
         }
-        self.sorted_updates.clone_from(&work.updates);
+        work.updates[..].clone_into(&mut self.sorted_updates);
         self.sorted_updates.sort_by_key(|update| update.account);
         let mut is_overdrawn = false;
         for updates in
@@ -152,7 +174,7 @@ impl Bank {
         if is_overdrawn {
             return Vote::No { reason: Bytes::from_static(refusal::FUNDS) };
         }
-        Vote::Yes { redo: work.encode() }
+        Vote::Yes { redo: self.redo_arena.copy(&core::mem::take(&mut work.encoded)) }
     }
 
     /// Turns the lock table's verdicts into votes. Any vote but yes releases its locks, which may
@@ -191,12 +213,13 @@ impl Resource for Bank {
             let reason = Bytes::from(failure.clone());
             return votes.push((transaction, Vote::No { reason }));
         }
+        let encoded = work.clone();
         let Ok(work) = Work::decode(work) else {
             let reason = Bytes::from_static(refusal::MALFORMED);
             return votes.push((transaction, Vote::No { reason }));
         };
         let (age, needed_accounts) = (work.age, accounts(&work));
-        self.prepared.insert(transaction, work);
+        self.prepared.insert(transaction, PreparedWork { updates: work.updates.into(), encoded });
         self.locks.acquire(transaction, age, needed_accounts, &mut self.verdicts);
         self.process_lock_verdicts(votes);
     }
@@ -205,18 +228,23 @@ impl Resource for Bank {
         // Decoding cannot fail: this node logged the work, and checksums protect the log.
         if let Ok(work) = Work::decode(redo) {
             self.locks.hold(transaction, work.age, accounts(&work));
-            self.prepared.insert(transaction, work);
+            self.prepared.insert(
+                transaction,
+                PreparedWork { updates: work.updates.into(), encoded: Bytes::new() },
+            );
         }
     }
 
     fn commit(&mut self, transaction: Transaction, redo: Bytes, votes: &mut Votes) {
-        let (prepared_work, work_bytes) = (self.prepared.remove(&transaction), redo.len());
-        if let Some(work) = prepared_work.or_else(|| Work::decode(redo).ok())
+        let prepared_updates = self.prepared.remove(&transaction).map(|work| work.updates);
+        let work_bytes = redo.len();
+        if let Some(updates) =
+            prepared_updates.or_else(|| Some(Work::decode(redo).ok()?.updates.into()))
             && !self.applied_before_checkpoint.contains(&transaction)
             && self.applied_since_checkpoint.insert(transaction)
         {
             self.work_bytes_since_checkpoint += work_bytes;
-            for update in &work.updates {
+            for update in updates.iter() {
                 let net_change = self.balance_deltas.get_or_insert_with(update.account, || 0);
                 // Saturates only for work that was prepared by a version that did not reject
                 // overflows.

@@ -4,7 +4,8 @@
 pub mod accounts;
 
 use crate::{
-    DecodeError, Decoder, Field, NodeId, codec, contract::atomic_commit::Transaction, wire,
+    DecodeError, Decoder, Field, NodeId, codec, contract::atomic_commit::Transaction,
+    util::arena::Arena, wire,
 };
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -139,13 +140,16 @@ impl Work {
         age: u64,
         mut updates: Vec<Update>,
         note: &Bytes,
+        arena: &mut Arena,
     ) -> Vec<(NodeId, Bytes)> {
         updates.sort_by_key(|update| update.node);
         let updates_by_node = updates.chunk_by(|previous, next| previous.node == next.node);
         let encode = |updates: &[Update]| {
-            let mut out = Vec::with_capacity(Self::max_encoded_len(updates, note));
-            Self::put(age, updates, note, &mut out);
-            (updates[0].node, out.into())
+            let work = arena.encode(|out| {
+                out.reserve(Self::max_encoded_len(updates, note));
+                Self::put(age, updates, note, out);
+            });
+            (updates[0].node, work)
         };
         updates_by_node.map(encode).collect()
     }

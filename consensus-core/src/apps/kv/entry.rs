@@ -1,6 +1,6 @@
 //! One key of the store, with its version and value.
 
-use crate::contract::register::Version;
+use crate::{contract::register::Version, prefetch::load};
 use alloc::{sync::Arc, vec::Vec};
 use core::iter;
 
@@ -47,10 +47,19 @@ impl Entry {
     }
 
     #[inline]
-    fn bytes(&self) -> &[u8] {
+    pub(super) fn bytes(&self) -> &[u8] {
         match &self.buffer {
             Buffer::Owned(bytes) => bytes,
             Buffer::Shared(bytes) => bytes,
+        }
+    }
+
+    /// Loads the start of the allocation into the CPU cache.
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        match &self.buffer {
+            Buffer::Owned(bytes) => load(bytes.first().copied()),
+            Buffer::Shared(bytes) => load(Arc::strong_count(bytes)),
         }
     }
 

@@ -6,6 +6,7 @@ use crate::{
     contract::register::Version,
     hashed::{Keyed, Table},
     kv::{self, Operation, Outcome, decode, encode},
+    prefetch::{load, load_bytes, stage},
     wire::put_payload,
 };
 use alloc::{sync::Arc, vec, vec::Vec};
@@ -249,6 +250,23 @@ impl StateMachine for KeyValue {
         if let Some(outcome) = self.execute(index, command) {
             outcome.encode(result);
         }
+    }
+
+    fn prefetch_commands(&self, commands: &[&[u8]]) {
+        let partitions = self.partitions.borrow();
+        // A store with a single partition is small enough to stay in the cache.
+        if partitions.len() == 1 {
+            return;
+        }
+        let hashes =
+            stage(commands.iter().filter_map(|command| Some(hash(kv::as_put(command)?.0))));
+        let tables = stage(hashes.map(|hash| {
+            (hash, &partitions[partition_index(hash, partitions.len())].partition().0)
+        }));
+        let entries = stage(tables.filter_map(|(hash, table)| table.candidate(hash)));
+        entries.clone().for_each(|entry| load((entry.version, entry.value().len())));
+        entries.clone().for_each(Entry::prefetch);
+        entries.for_each(|entry| load_bytes(entry.bytes()));
     }
 
     /// Keys cannot be deleted, but their values can be emptied.

@@ -2,7 +2,7 @@
 
 use super::{Pump, ServicePlacement};
 use crate::{
-    Algorithm, Lsn, Time, Wire, rest,
+    Algorithm, Lsn, Time, Wire, prefetch, rest,
     runtime::{Transport, invariants},
     wire::Splices,
 };
@@ -81,7 +81,11 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             self.stretched_timers.shorten(now, &self.timeout_scaler, &mut self.timers);
             self.protocol.set_round_trip(self.timeout_scaler.round_trip());
         }
-        for (timer, delay_range) in self.effects.take_timers() {
+        let mut changes = self.effects.take_timers();
+        while let Some((timer, delay_range)) = changes.next() {
+            if let Some(batch) = prefetch::next_batch(changes.as_slice()) {
+                self.timers.prefetch(batch.iter().map(|(timer, _)| *timer));
+            }
             self.stretched_timers.remove(timer);
             let Some(range) = delay_range else {
                 self.timers.cancel(timer);

@@ -4,6 +4,7 @@
 use crate::{
     contract::register::{Key, Version},
     hashed::KeyIndex,
+    prefetch::{load, load_shared, stage},
     wire::kept,
 };
 use alloc::{vec, vec::Vec};
@@ -57,6 +58,24 @@ impl Cache {
             Some(Some((version, value))) => Lookup::Known(*version, value),
             None if !self.may_have_been_evicted(key) => Lookup::New,
             Some(None) | None => Lookup::Forgotten,
+        }
+    }
+
+    /// Loads the entries of `keys` into the CPU cache, and their neighbours if `will_update` is set.
+    #[inline]
+    pub(super) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>, will_update: bool) {
+        let entries = self.positions.candidates(keys).map(|position| &self.entries[position]);
+        for entry in stage(
+            entries.inspect(|entry| load((entry.newest_value.is_some(), entry.newer_position))),
+        ) {
+            if let Some((_, value)) = &entry.newest_value {
+                load_shared(value);
+                load(value.last().copied());
+            }
+            if will_update {
+                load(self.entries[entry.older_position].newer_position);
+                load(self.entries[entry.newer_position].older_position);
+            }
         }
     }
 

@@ -3,7 +3,7 @@
 
 use crate::{
     ClientId, DecodeError, Decoder, Field, NodeId, Sequence, Wire, codec,
-    contract::register::Version,
+    contract::register::Version, util::arena::Arena,
 };
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -102,14 +102,14 @@ impl Envelope {
     }
 
     /// Encodes the envelope into a buffer that need not grow.
-    pub(super) fn to_bytes(&self) -> Bytes {
+    pub(super) fn to_bytes(&self, arena: &mut Arena) -> Bytes {
         /// An upper bound for a node, an identity, a version and two lengths.
         const WRITE_METADATA_BYTES_MAX: usize = 64;
         let Self::Write { value, earlier: earlier_writes, .. } = self;
-        let mut bytes =
-            Vec::with_capacity(value.len() + WRITE_METADATA_BYTES_MAX * (1 + earlier_writes.len()));
-        self.encode(&mut bytes);
-        bytes.into()
+        arena.encode(|out| {
+            out.reserve(value.len() + WRITE_METADATA_BYTES_MAX * (1 + earlier_writes.len()));
+            self.encode(out);
+        })
     }
 
     /// The node that proposed `chosen_value`, if this service did.

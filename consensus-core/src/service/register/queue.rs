@@ -1,7 +1,9 @@
 //! The queue of calls on one key: one runs while the others wait in arrival order.
 
 use super::envelope::Identity;
-use crate::{Time, Token, contract::register::Version, service::CallId};
+use crate::{
+    Time, Token, contract::register::Version, service::CallId, util::short_list::ShortList,
+};
 use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
 
@@ -48,14 +50,13 @@ pub(super) enum RequestKind {
 /// A request in flight and the jobs that wait for it: one job, or several gets that share a read.
 #[derive(Clone, Debug)]
 pub(super) struct InFlightRequest {
-    pub(super) token: Token,
-    pub(super) jobs: Vec<Job>,
+    pub(super) jobs: ShortList<Job>,
     pub(super) kind: RequestKind,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Queue {
-    pub(super) in_flight: Option<InFlightRequest>,
+    pub(super) in_flight: Option<Token>,
     pub(super) waiting_jobs: VecDeque<Job>,
 }
 

@@ -2,9 +2,10 @@
 
 use super::{Applying, LogService, Outbox, Refusal, envelope, session::Admission};
 use crate::{
-    Epoch, Field as _, Index, Protocol, Sequence, StateMachine,
+    ClientId, Epoch, Field as _, Index, Protocol, Sequence, StateMachine,
     contract::replicated_log::{Membership, Request},
     log::{EntryKind, Run},
+    prefetch,
     service::checksum::{self, ChecksumError, Command},
 };
 use alloc::vec::Vec;
@@ -26,7 +27,11 @@ impl<S: StateMachine + 'static> LogService<S> {
             self.applied_index
         );
         let mut index = run.first();
-        for command in run.iter() {
+        let mut upcoming_commands = run.iter().skip(run.count() % prefetch::BATCH_LEN);
+        for (position, command) in run.iter().enumerate() {
+            if prefetch::starts_batch(run.count() - position) && run.kind() == EntryKind::Command {
+                self.prefetch_commands(&mut upcoming_commands);
+            }
             let outcome = match run.kind() {
                 EntryKind::Command => self.execute(index, run.epoch(), command),
                 EntryKind::Noop | EntryKind::Membership => EntryOutcome::Unknown,
@@ -53,6 +58,20 @@ impl<S: StateMachine + 'static> LogService<S> {
         }
         self.serve_ready_reads(out);
         self.snapshot_if_due(run.payload_bytes(), out);
+    }
+
+    /// Takes one batch from `commands`, and prefetches its sessions and its part of the state.
+    fn prefetch_commands<'a>(&self, commands: impl Iterator<Item = &'a [u8]>) {
+        let mut clients = [ClientId(0); prefetch::BATCH_LEN];
+        let mut bodies = [&[][..]; prefetch::BATCH_LEN];
+        let commands =
+            prefetch::stage(commands.inspect(|command| prefetch::load(command.first().copied())));
+        for (position, (client, _, body)) in commands.filter_map(envelope::decode).enumerate() {
+            clients[position] = client;
+            bodies[position] = body;
+        }
+        self.sessions.prefetch(&clients);
+        self.machine.prefetch_commands(&bodies);
     }
 
     /// Ends the state machine's batch, if it has applied a command since the last one.

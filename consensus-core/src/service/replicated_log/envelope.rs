@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 pub(super) const HEADER_BYTES_MAX: usize = 16 + 10;
 
 /// Appends a command to `out`.
+#[inline]
 pub(super) fn write(client: ClientId, sequence: Sequence, body: &[u8], out: &mut Vec<u8>) {
     client.put(out);
     sequence.put(out);
@@ -15,6 +16,7 @@ pub(super) fn write(client: ClientId, sequence: Sequence, body: &[u8], out: &mut
 }
 
 /// Splits a command into client, sequence and body without copying.
+#[inline]
 pub(super) fn decode(command: &[u8]) -> Option<(ClientId, Sequence, &[u8])> {
     let (client, after_client) = command.split_first_chunk::<16>()?;
     let mut sequence = 0u64;

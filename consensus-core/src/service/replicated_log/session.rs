@@ -6,7 +6,11 @@
 mod cached_results;
 mod table;
 
-use crate::{ClientId, DecodeError, Decoder, Field, Index, Sequence, wire};
+use crate::{
+    ClientId, DecodeError, Decoder, Field, Index, Sequence,
+    prefetch::{load, stage},
+    wire,
+};
 use alloc::{collections::BTreeSet, vec::Vec};
 use bytes::Bytes;
 use cached_results::ResultCache;
@@ -183,6 +187,22 @@ impl Sessions {
     pub(super) fn has_cached_result(&self, client: ClientId, sequence: Sequence) -> bool {
         let session = self.table.find(client);
         session.is_some_and(|session| session.results.find(sequence).is_some())
+    }
+
+    /// Loads the sessions of `clients` into the CPU cache.
+    pub(super) fn prefetch(&self, clients: &[ClientId]) {
+        // So few sessions stay in the cache anyway.
+        const CACHED_SESSIONS_MAX: usize = 256;
+        if self.count() <= CACHED_SESSIONS_MAX {
+            return;
+        }
+        let sessions = stage(clients.iter().filter_map(|client| self.table.candidate(*client)));
+        for session in sessions.clone() {
+            load((session.client, session.expired_through, session.results.bytes.len()));
+        }
+        for session in sessions {
+            load(session.results.bytes.last().copied());
+        }
     }
 
     /// Opens a session with the entry at `index`. If it is already open, only updates its last use.

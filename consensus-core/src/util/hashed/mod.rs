@@ -8,9 +8,10 @@ mod tests;
 pub use key_index::KeyIndex;
 pub(crate) use table::{Keyed, Table};
 
-use crate::digest;
+use crate::{digest, prefetch::stage};
 use alloc::vec::{self, Vec};
 use core::{
+    borrow::Borrow,
     fmt,
     hash::{Hash, Hasher},
     mem,
@@ -95,6 +96,16 @@ impl<K: Hash + Ord + Clone, V> HashedMap<K, V> {
     #[inline]
     pub fn get(&self, key: &K) -> Option<&V> {
         Some(&self.table.find(digest(key), key)?.1)
+    }
+
+    /// The values that `keys` probably have. Only for [prefetching](crate::prefetch).
+    #[inline]
+    pub(crate) fn candidates(
+        &self,
+        keys: impl Iterator<Item = impl Borrow<K>>,
+    ) -> impl Iterator<Item = &V> {
+        let hashes = stage(keys.map(|key| digest(key.borrow())));
+        stage(hashes.filter_map(|hash| Some(&self.table.candidate(hash)?.1)))
     }
 
     /// A mutable reference to the value of `key`.

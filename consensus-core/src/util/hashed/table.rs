@@ -103,6 +103,12 @@ impl<K, T> Table<K, T> {
         segment_entries.chain(overflow.into_values())
     }
 
+    /// The entry that a lookup of `hash` would compare first. Does not read it. Only for prefetching.
+    #[inline]
+    pub(crate) fn candidate(&self, hash: u64) -> Option<&T> {
+        self.segment(hash).find(hash, |_| true)
+    }
+
     #[inline]
     fn segment(&self, hash: u64) -> &HashTable<T> {
         if let Some(Extension { segments, .. }) = self.extension.as_deref()

@@ -1,12 +1,15 @@
 //! Ordered collections for keys that are allocated consecutively, such as transaction IDs.
 //!
 //! Entries are grouped into pages of 64 consecutive keys, and a bitmap locates an entry within its
-//! page. Hundreds of transactions in flight thus take one B-tree node, and removing the oldest
+//! page. A transaction in flight is thus found in constant time, and removing the oldest
 //! moves no other entry. With scattered keys, operations are still logarithmic.
 
-use alloc::collections::{BTreeMap, VecDeque, btree_map::Entry};
+use super::pages::Pages;
+use alloc::collections::VecDeque;
 use core::{
-    fmt, mem,
+    fmt,
+    hash::{Hash, Hasher},
+    mem,
     ops::{Bound, RangeBounds},
 };
 
@@ -23,6 +26,13 @@ impl Sequential for u64 {
     }
 }
 
+impl Sequential for crate::Token {
+    #[inline]
+    fn ordinal(self) -> u128 {
+        self.0.into()
+    }
+}
+
 /// The number of the page of `key`, and its bit there.
 #[inline]
 fn locate(key: impl Sequential) -> (u128, u64) {
@@ -30,7 +40,7 @@ fn locate(key: impl Sequential) -> (u128, u64) {
     (ordinal / 64, 1 << (ordinal % 64))
 }
 
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(Clone)]
 struct Page<K, V> {
     occupied_bits: u64,
     /// In key order. Never empty.
@@ -50,9 +60,9 @@ impl<K, V> Page<K, V> {
 }
 
 /// An ordered map for mostly consecutive keys. Its methods behave like those of `BTreeMap`.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(Clone)]
 pub struct SequenceMap<K, V> {
-    pages: BTreeMap<u128, Page<K, V>>,
+    pages: Pages<Page<K, V>>,
     len: usize,
     /// The empty buffer of the last page that was removed, which the next page reuses.
     spare_buffer: VecDeque<(K, V)>,
@@ -61,7 +71,7 @@ pub struct SequenceMap<K, V> {
 impl<K, V> SequenceMap<K, V> {
     /// An empty map.
     pub const fn new() -> Self {
-        Self { pages: BTreeMap::new(), len: 0, spare_buffer: VecDeque::new() }
+        Self { pages: Pages::new(), len: 0, spare_buffer: VecDeque::new() }
     }
 
     /// The number of entries.
@@ -104,22 +114,25 @@ impl<K, V> SequenceMap<K, V> {
 
 impl<K: Sequential, V> SequenceMap<K, V> {
     /// The entry with the smallest key.
+    #[inline]
     pub fn first_key_value(&self) -> Option<(&K, &V)> {
-        let (key, value) = self.pages.first_key_value()?.1.entries.front()?;
+        let (key, value) = self.pages.first()?.entries.front()?;
         Some((key, value))
     }
 
     /// The value for `key`.
+    #[inline]
     pub fn get(&self, key: &K) -> Option<&V> {
         let (page_number, bit) = locate(*key);
-        let page = self.pages.get(&page_number)?;
+        let page = self.pages.get(page_number)?;
         Some(&page.entries[page.find(bit).ok()?].1)
     }
 
     /// A mutable reference to the value for `key`.
+    #[inline]
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         let (page_number, bit) = locate(*key);
-        let page = self.pages.get_mut(&page_number)?;
+        let page = self.pages.get_mut(page_number)?;
         let index = page.find(bit).ok()?;
         Some(&mut page.entries[index].1)
     }
@@ -132,9 +145,11 @@ impl<K: Sequential, V> SequenceMap<K, V> {
     /// Returns the value for `key`, first inserting the result of `create_value` if there is none.
     pub fn get_or_insert_with(&mut self, key: K, create_value: impl FnOnce() -> V) -> &mut V {
         let (page_number, bit) = locate(key);
-        let page = self.pages.entry(page_number).or_insert_with(|| Page {
-            occupied_bits: 0,
-            entries: mem::take(&mut self.spare_buffer),
+        let page = self.pages.get_or_insert_with(page_number, |previous_page| {
+            let mut entries = mem::take(&mut self.spare_buffer);
+            // A page usually gets as full as the one before it.
+            entries.reserve(previous_page.map_or(0, |page| page.entries.len().next_power_of_two()));
+            Page { occupied_bits: 0, entries }
         });
         let index = page.find(bit).unwrap_or_else(|index| {
             match index == page.entries.len() {
@@ -149,6 +164,7 @@ impl<K: Sequential, V> SequenceMap<K, V> {
     }
 
     /// Sets the value for `key` and returns the previous value.
+    #[inline]
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let mut value = Some(value);
         let stored_value = self.get_or_insert_with(key, || value.take().expect("it was just set"));
@@ -158,10 +174,7 @@ impl<K: Sequential, V> SequenceMap<K, V> {
     /// Removes `key` and returns its value.
     pub fn remove(&mut self, key: &K) -> Option<V> {
         let (page_number, bit) = locate(*key);
-        let Entry::Occupied(mut entry) = self.pages.entry(page_number) else {
-            return None;
-        };
-        let page = entry.get_mut();
+        let page = self.pages.get_mut(page_number)?;
         let (_, value) = match page.find(bit).ok()? {
             0 => page.entries.pop_front(),
             index => page.entries.remove(index),
@@ -169,7 +182,7 @@ impl<K: Sequential, V> SequenceMap<K, V> {
         page.occupied_bits &= !bit;
         self.len -= 1;
         if page.occupied_bits == 0 {
-            self.spare_buffer = entry.remove().entries;
+            self.spare_buffer = self.pages.remove(page_number)?.entries;
         }
         Some(value)
     }
@@ -182,7 +195,7 @@ impl<K: Sequential, V> SequenceMap<K, V> {
 
     /// Keeps only the entries for which `should_keep` returns `true`. Visits them in order.
     pub fn retain(&mut self, mut should_keep: impl FnMut(&K, &mut V) -> bool) {
-        self.pages.retain(|_, page| {
+        self.pages.retain(|page| {
             page.entries.retain_mut(|(key, value)| {
                 let is_kept = should_keep(key, value);
                 if !is_kept {
@@ -198,15 +211,33 @@ impl<K: Sequential, V> SequenceMap<K, V> {
     /// The entries whose keys are in `range`, in order.
     pub fn range(&self, range: impl RangeBounds<K>) -> impl Iterator<Item = (&K, &V)> {
         let (start, end) = (range.start_bound().cloned(), range.end_bound().cloned());
-        let first_page_number = match start {
-            Bound::Included(key) | Bound::Excluded(key) => locate(key).0,
-            Bound::Unbounded => 0,
+        let (first_page_number, first_bit) = match start {
+            Bound::Included(key) | Bound::Excluded(key) => locate(key),
+            Bound::Unbounded => (0, 1),
         };
-        let entries = self.pages.range(first_page_number..).flat_map(|(_, page)| &page.entries);
+        let (Ok(skipped_count) | Err(skipped_count)) =
+            self.pages.get(first_page_number).map_or(Err(0), |page| page.find(first_bit));
+        let entries = self.pages.values_from(first_page_number).flat_map(|page| &page.entries);
         entries
+            .skip(skipped_count)
             .skip_while(move |(key, _)| !(start, Bound::Unbounded).contains(key))
             .take_while(move |(key, _)| (Bound::Unbounded, end).contains(key))
             .map(|(key, value)| (key, value))
+    }
+}
+
+impl<K: PartialEq, V: PartialEq> PartialEq for SequenceMap<K, V> {
+    fn eq(&self, other: &Self) -> bool {
+        self.len == other.len && self.iter().eq(other.iter())
+    }
+}
+
+impl<K: Eq, V: Eq> Eq for SequenceMap<K, V> {}
+
+impl<K: Hash, V: Hash> Hash for SequenceMap<K, V> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.len.hash(state);
+        self.iter().for_each(|entry| entry.hash(state));
     }
 }
 
@@ -288,6 +319,7 @@ impl<K: Sequential> FromIterator<K> for SequenceSet<K> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use alloc::collections::BTreeMap;
     use crate::{Boot, NodeId, contract::atomic_commit::Transaction};
 
     /// Keys that cross pages, and reach the limits of each field.

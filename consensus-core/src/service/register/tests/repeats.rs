@@ -118,7 +118,7 @@ fn a_put_on_an_unknown_key_is_not_completed_by_an_old_equal_write() {
     let identity = Identity { client: ClientId(1), sequence: Sequence(1) };
     let old_value =
         Envelope::for_write_after(Version::ZERO, None, NodeId(2), identity, "x".into(), 8)
-            .to_bytes();
+            .to_bytes(&mut Arena::new());
     fixture.deliver_chosen(Some(token), 1, &old_value);
     let read_token = fixture.expect_read();
     fixture.complete_read(read_token, 2, &rival_proposal(3, 2, Some(&old_value)));

@@ -79,6 +79,13 @@ impl Table {
         self.partitions.get_mut(partition_index).map(Arc::make_mut)
     }
 
+    /// The session that `client` probably has. Only for prefetching.
+    #[inline]
+    pub(super) fn candidate(&self, client: ClientId) -> Option<&Session> {
+        let hash = hash(client);
+        self.partitions.get(self.partition_index(hash))?.candidate(hash)
+    }
+
     /// Looks up a session without copying its partition.
     pub(super) fn find(&self, client: ClientId) -> Option<&Session> {
         let hash = hash(client);
