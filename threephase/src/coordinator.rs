@@ -6,7 +6,7 @@ use crate::{
     config::{backoff, initial_epoch},
     garbage::OldestRecord,
 };
-use alloc::{vec, vec::Vec};
+use alloc::vec::Vec;
 use bytes::Bytes;
 use consensus_core::{
     Boot, Early, Effects, IgnoredInEq, Lsn, NodeId, Time, Token,
@@ -35,8 +35,10 @@ pub(crate) struct Coordinator {
 pub(crate) struct LiveTransaction {
     pub(crate) participants: Vec<NodeId>,
     pub(crate) phase: Phase,
-    /// Clients that wait for the outcome.
-    waiters: Vec<Token>,
+    /// The client that began the transaction, until it is told the outcome.
+    token: Option<Token>,
+    /// Other clients that wait for the outcome.
+    inquiries: Vec<Token>,
     /// Number of timeouts in this phase, for backoff.
     timeout_count: u32,
     /// The record that must be kept in the log.
@@ -80,7 +82,8 @@ impl LiveTransaction {
                 decided_at: IgnoredInEq::default(),
             },
             participants,
-            waiters: Vec::new(),
+            token: None,
+            inquiries: Vec::new(),
             timeout_count: 0,
             record,
         }
@@ -162,7 +165,8 @@ impl ThreePhase {
         let live_transaction = LiveTransaction {
             participants,
             phase: Phase::AwaitingBoots { work: work.into_iter().collect() },
-            waiters: vec![token],
+            token: Some(token),
+            inquiries: Vec::new(),
             timeout_count: 0,
             record: OldestRecord::NONE,
         };
@@ -366,7 +370,9 @@ impl ThreePhase {
             live_transaction.record =
                 OldestRecord::new(effects.persist(Record::Committed { transaction, participants }));
         }
-        for token in core::mem::take(&mut live_transaction.waiters) {
+        for token in
+            live_transaction.token.take().into_iter().chain(live_transaction.inquiries.drain(..))
+        {
             let reason = reason.clone();
             effects.emit(Event::Ended { token, transaction, outcome, reason });
         }
@@ -534,11 +540,11 @@ impl ThreePhase {
                 Phase::Decided { outcome, reason, .. } => {
                     effects.emit(ended_event(*outcome, reason.clone()))
                 }
-                _ if live_transaction.waiters.len() > INQUIRIES_MAX => {
+                _ if live_transaction.inquiries.len() >= INQUIRIES_MAX => {
                     let reason = Reason::Busy;
                     effects.emit(Event::Rejected { token, reason });
                 }
-                _ => live_transaction.waiters.push(token),
+                _ => live_transaction.inquiries.push(token),
             }
         } else if let Some((outcome, reason)) = self.coordinator.finished_outcomes.get(&transaction)
         {

@@ -13,6 +13,7 @@ use crate::{
     termination,
 };
 use alloc::{
+    boxed::Box,
     collections::{BTreeMap, BTreeSet},
     vec::Vec,
 };
@@ -82,8 +83,11 @@ impl ThreePhase {
             node: own_id,
         };
         participation.joined_epoch = epoch;
-        participation.election =
-            Some(Election { epoch, reports: BTreeMap::from([(own_id, report)]), attempt: None });
+        participation.election = Some(Box::new(Election {
+            epoch,
+            reports: BTreeMap::from([(own_id, report)]),
+            attempt: None,
+        }));
         let participants = participation.participants.clone();
         // `Elect` waits for this record, so that a restarted node never reuses the round.
         effects.persist(Record::Elected { transaction, epoch });

@@ -4,6 +4,7 @@ use crate::{
     Epoch, config::initial_epoch, election::Election, garbage::OldestRecord, record::is_read_only,
 };
 use alloc::{
+    boxed::Box,
     collections::{BTreeMap, BTreeSet},
     vec::Vec,
 };
@@ -51,7 +52,7 @@ pub(crate) struct ParticipantTransaction {
     /// Whether this node has crashed since it voted. If so, the termination protocol does not count
     /// it as operational.
     pub(crate) recovered: bool,
-    pub(crate) election: Option<Election>,
+    pub(crate) election: Option<Box<Election>>,
     /// Number of timer expirations, for backoff.
     pub(crate) timeout_count: u32,
     /// Once this participant wants to forget the transaction: the participants that have not yet
