@@ -7,6 +7,7 @@ use crate::error::CallError;
 use crate::transport::call::{ClientRequest, ClientResponse};
 use consensus_core::{
     Epoch, GroupId, NodeId,
+    prefetch::{BATCH_LEN, load, load_bytes, starts_batch},
     service::{Answer, Refusal},
 };
 use std::{
@@ -131,6 +132,10 @@ impl CallTable {
         id
     }
 
+    fn call_in_slot(&self, id: u64) -> Option<&Call> {
+        self.slots.get(slot_index(id))?.as_ref()
+    }
+
     fn waiting_call(&mut self, id: u64) -> Option<&mut Call> {
         let call = self.slots.get_mut(slot_index(id))?.as_mut();
         call.filter(|call| call.id == id && call.is_waiting())
@@ -142,6 +147,14 @@ impl CallTable {
 
     /// Takes the oldest unsent request that has not expired. Its call counts as sent from now on.
     pub(super) fn next_request(&mut self, now: Instant) -> Option<(u64, ClientRequest)> {
+        if starts_batch(self.send_order.len()) {
+            for call in self.send_order.range(..BATCH_LEN).filter_map(|id| self.call_in_slot(*id)) {
+                if let Stage::Unsent { request: ClientRequest::Call { body, .. }, .. } = &call.stage
+                {
+                    load_bytes(body);
+                }
+            }
+        }
         while let Some(id) = self.send_order.pop_front() {
             if let Some(call) = self.waiting_call(id)
                 && let Stage::Unsent { request, deadline } =
@@ -161,6 +174,16 @@ impl CallTable {
         match self.waiting_call(id) {
             Some(call) => call.end(result),
             None => self.on_late_response(id),
+        }
+    }
+
+    /// Completes the calls of all `responses`, and empties the vector.
+    pub(super) fn complete_all(&mut self, responses: &mut Vec<ClientResponse>) {
+        for call in responses.iter().filter_map(|response| self.call_in_slot(response.id())) {
+            load((call.id, call.is_waiting(), call.waker.is_some()));
+        }
+        for response in responses.drain(..) {
+            self.complete(response.id(), Ok(response));
         }
     }
 

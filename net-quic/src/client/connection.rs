@@ -15,10 +15,11 @@ use crate::transport::handshake::{CloseReason, EstablishedConnection};
 use crate::transport::responses::ResponseAssembler;
 use crate::transport::send_queue::{PushResult, SendQueue};
 use crate::transport::stats::Counter;
-use consensus_core::{GroupId, NodeId, Wire, sorted::SortedMap};
+use consensus_core::{GroupId, NodeId, Wire, prefetch, sorted::SortedMap};
 use quinn::Connection;
 use std::{
     future::poll_fn,
+    pin::Pin,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
@@ -88,15 +89,37 @@ impl Drop for CloseGuard {
     }
 }
 
-/// Guard that frees the slot of a call if its caller cancels it.
-struct CancelGuard<'a> {
+/// The future result of a call. Dropping it frees the call's slot.
+pub(super) struct OpenCall<'a> {
     connection: &'a ClientConnection,
+    /// [`NO_CALL`] once the slot is free.
     id: u64,
 }
 
-impl Drop for CancelGuard<'_> {
+impl OpenCall<'_> {
+    /// Ends a call that has reached its deadline.
+    pub(super) fn expire(&mut self) -> CallResult {
+        self.connection.calls().remove(std::mem::replace(&mut self.id, NO_CALL))
+    }
+}
+
+impl Future for OpenCall<'_> {
+    type Output = CallResult;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<CallResult> {
+        let result = self.connection.calls().poll(self.id, context.waker());
+        if result.is_ready() {
+            self.id = NO_CALL;
+        }
+        result
+    }
+}
+
+impl Drop for OpenCall<'_> {
     fn drop(&mut self) {
-        let _ = self.connection.calls().remove(self.id);
+        if self.id != NO_CALL {
+            let _ = self.expire();
+        }
     }
 }
 
@@ -236,28 +259,35 @@ impl ClientConnection {
         }
     }
 
-    /// Sends a request once the stream has room, and waits for the response. With `routing`, the
-    /// connection's [`Watcher`] ends the call early if another node should serve it.
+    /// Sends a request to this node, and waits for the response.
     pub(super) async fn call(
         &self,
         group: GroupId,
         build_request: impl FnOnce(u64) -> ClientRequest,
         deadline: Instant,
-        routing: Option<Routing>,
     ) -> CallResult {
+        let mut call = self.start_call(group, build_request, deadline, None)?;
+        timeout_at(deadline, &mut call).await.unwrap_or_else(|_| call.expire())
+    }
+
+    /// Sends a request once the stream has room. With `routing`, the connection's [`Watcher`] ends
+    /// the call early if another node should serve it.
+    pub(super) fn start_call(
+        &self,
+        group: GroupId,
+        build_request: impl FnOnce(u64) -> ClientRequest,
+        deadline: Instant,
+        routing: Option<Routing>,
+    ) -> Result<OpenCall<'_>, CallError> {
         if !self.can_address(group) {
             let reason = format!("node {} runs a release that supports only one group", self.node);
             return Err(CallError::Denied(reason));
         }
-        let id = self.start_call(|id| build_request(id).for_group(group), deadline, routing)?;
-        let cancel_guard = CancelGuard { connection: self, id };
-        let response = poll_fn(|context| self.calls().poll(id, context.waker()));
-        let result = timeout_at(deadline, response).await;
-        std::mem::forget(cancel_guard);
-        result.unwrap_or_else(|_| self.calls().remove(id))
+        let id = self.enqueue(|id| build_request(id).for_group(group), deadline, routing)?;
+        Ok(OpenCall { connection: self, id })
     }
 
-    fn start_call(
+    fn enqueue(
         &self,
         build_request: impl FnOnce(u64) -> ClientRequest,
         deadline: Instant,
@@ -358,6 +388,7 @@ impl ClientConnection {
         directory: &Directory,
     ) -> CloseReason {
         let mut assembler = ResponseAssembler::default();
+        let mut responses = Vec::new();
         let read_loop = async {
             loop {
                 while let Some(frame) = frames.next()? {
@@ -392,17 +423,20 @@ impl ClientConnection {
                         }
                         complete_response => complete_response,
                     };
-                    self.calls().complete(response.id(), Ok(response));
+                    responses.push(response);
+                    if responses.len() == prefetch::BATCH_LEN {
+                        self.calls().complete_all(&mut responses);
+                    }
                 }
+                self.calls().complete_all(&mut responses);
                 if !frames.fill().await? {
                     return Err(CloseReason::new(Counter::PeersLost, "the node ended the stream"));
                 }
             }
         };
-        match read_loop.await {
-            Ok(never) => never,
-            Err(close_reason) => close_reason,
-        }
+        let (Ok(close_reason) | Err(close_reason)) = read_loop.await;
+        self.calls().complete_all(&mut responses);
+        close_reason
     }
 }
 

@@ -234,24 +234,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<Answer, CallError> {
         let request = LeaderRequest::Call(client, sequence, body);
-        self.route(timeout, request, ResendPolicy::Never).await
-    }
-
-    /// One attempt of a session's call. Fails as soon as another node is known to lead, so that the
-    /// session can retry there.
-    pub(crate) async fn call_once(
-        &self,
-        client: ClientId,
-        sequence: Sequence,
-        body: Bytes,
-        timeout: Duration,
-    ) -> Result<Answer, CallError> {
-        let request = LeaderRequest::Call(client, sequence, body);
-        let policy = match client {
-            session::QUERY_CLIENT => ResendPolicy::Query,
-            _ => ResendPolicy::Once,
-        };
-        self.route(timeout, request, policy).await
+        self.route(timeout, &request, ResendPolicy::Never).await
     }
 
     fn connection(&self, node: NodeId) -> Option<Arc<ClientConnection>> {
@@ -329,7 +312,7 @@ impl Client {
             );
             return Err(CallError::Denied(reason));
         }
-        match into_answer(connection.call(self.group, build_request, deadline, None).await?)? {
+        match into_answer(connection.call(self.group, build_request, deadline).await?)? {
             Answer::Done(result) => Ok(result),
             Answer::Refused(refusal) => Err(CallError::Denied(refusal.to_string())),
             Answer::Unknown => Err(CallError::Timeout),
@@ -344,14 +327,14 @@ impl Client {
     ) -> Result<ClientResponse, CallError> {
         let deadline = deadline::from_now(timeout);
         let connection = self.inner.connector.connect(node, deadline).await?;
-        connection.call(self.group, build_request, deadline, None).await
+        connection.call(self.group, build_request, deadline).await
     }
 }
 
 /// Routes requests to the leader. Requires an operator certificate.
 impl Management for Client {
     async fn manage(&self, request: Manage, timeout: Duration) -> Answer {
-        match self.route(timeout, LeaderRequest::Manage(request), ResendPolicy::Never).await {
+        match self.route(timeout, &LeaderRequest::Manage(request), ResendPolicy::Never).await {
             Ok(response) => response,
             Err(error) if error.is_unknown() => Answer::Unknown,
             Err(CallError::Denied(_)) => Answer::Refused(Refusal::Unmanaged),

@@ -9,7 +9,7 @@ use super::liveness;
 use super::nearest::Preference;
 use super::{Client, into_answer};
 use crate::client::connection::ClientConnection;
-use crate::client::directory::Directory;
+use crate::client::directory::{Directory, KnownNode};
 use crate::error::CallError;
 use crate::transport::call::ClientRequest;
 use crate::transport::deadline;
@@ -19,9 +19,9 @@ use consensus_core::{
     ClientId, Epoch, NodeId, Sequence,
     service::{Answer, Manage, Refusal},
 };
-use futures_util::{FutureExt as _, future::BoxFuture};
+use futures_util::future::BoxFuture;
 use std::{sync::Arc, time::Duration};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// A node that is busy but making progress has served a call within half of this time.
 const BUSY_PROGRESS_WINDOW: Duration = Duration::from_secs(2);
@@ -52,7 +52,8 @@ impl LeaderRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum ResendPolicy {
     Never,
-    /// The service keeps a session, so the call is executed at most once.
+    /// The service keeps a session, so the call is executed at most once. It fails as soon as
+    /// another node is known to lead, so that the session can retry there.
     Once,
     /// The call has no effects.
     Query,
@@ -84,156 +85,253 @@ impl RedirectHistory {
 struct PendingCall<'a> {
     client: &'a Client,
     connection: &'a ClientConnection,
-    sent_at: Instant,
+    routing: Routing,
     has_ended: bool,
+}
+
+impl<'a> PendingCall<'a> {
+    fn new(
+        client: &'a Client,
+        connection: &'a ClientConnection,
+        policy: ResendPolicy,
+        started_at: Instant,
+        known_epoch: Epoch,
+    ) -> Self {
+        let is_to_nearest = client.preference(connection.node, policy).is_some();
+        let routing =
+            Routing { group: client.group, policy, is_to_nearest, started_at, known_epoch };
+        Self { client, connection, routing, has_ended: false }
+    }
+
+    async fn send(
+        &mut self,
+        operation: &LeaderRequest,
+        deadline: Instant,
+    ) -> Result<Answer, CallError> {
+        let build_request = |id| operation.clone().into_request(id);
+        let mut call = self.connection.start_call(
+            self.routing.group,
+            build_request,
+            deadline,
+            Some(self.routing),
+        )?;
+        let response = timeout_at(deadline, &mut call).await.unwrap_or_else(|_| call.expire());
+        self.has_ended = true;
+        let result = response.and_then(into_answer);
+        self.client.on_result(self.connection, operation, &self.routing, &result);
+        result
+    }
 }
 
 impl Drop for PendingCall<'_> {
     /// If the caller cancels a call to an unresponsive node before it times out, moves the client
     /// on to another node. Otherwise later callers would wait for the same node.
     fn drop(&mut self) {
-        let is_silent = || !self.connection.has_responded_recently(self.sent_at);
+        let is_silent = || !self.connection.has_responded_recently(self.routing.started_at);
         let silence_period = || liveness::silence_period(self.connection.round_trip());
-        if !self.has_ended && self.sent_at.elapsed() >= silence_period() && is_silent() {
+        if !self.has_ended && self.routing.started_at.elapsed() >= silence_period() && is_silent() {
             self.client.skip_node(self.connection.node);
         }
     }
 }
 
-impl Client {
+/// Whether a node has certainly not executed a call, which another node may serve.
+const fn is_declined(result: &Result<Answer, CallError>) -> bool {
+    matches!(
+        result,
+        Ok(Answer::Refused(Refusal::NotLeader(_) | Refusal::ShuttingDown))
+            | Err(CallError::Unreachable { .. })
+    )
+}
+
+/// The state of a call whose first node was not connected, or has declined it.
+struct Search<'a> {
+    client: &'a Client,
+    policy: ResendPolicy,
+    deadline: Instant,
+    /// The node to try next.
+    node: Option<NodeId>,
+    /// Whether to give an election time to finish before that.
+    should_pause: bool,
+    last_error: CallError,
+    /// The last target that this client could not connect to, for the error message.
+    unreachable_target: Option<(NodeId, Arc<KnownNode>)>,
+    /// The last target that was unreachable, so that another node was tried instead.
+    bypassed_node: Option<NodeId>,
+    redirects: RedirectHistory,
+}
+
+impl<'a> Search<'a> {
+    fn new(
+        client: &'a Client,
+        node: Option<NodeId>,
+        policy: ResendPolicy,
+        deadline: Instant,
+    ) -> Self {
+        Self {
+            client,
+            policy,
+            deadline,
+            node,
+            should_pause: false,
+            last_error: CallError::Timeout,
+            unreachable_target: None,
+            bypassed_node: None,
+            redirects: RedirectHistory::default(),
+        }
+    }
+
     /// Tries one node after another until one responds as the leader.
-    pub(super) async fn route(
-        &self,
-        timeout: Duration,
-        operation: LeaderRequest,
-        resend_policy: ResendPolicy,
-    ) -> Result<Answer, CallError> {
-        let mut now = Instant::now();
-        let deadline = deadline::after(now, timeout);
-        let directory = self.directory();
-        let mut last_error = CallError::Timeout;
-        // The last target that this client could not connect to, for the error message.
-        let mut unreachable_target = None;
-        // The last target that was unreachable, so that another node was tried instead.
-        let mut bypassed_node = None;
-        let mut redirects = RedirectHistory::default();
-        let leader_tracker = &*self.leader;
-        let mut node = self.first_target(resend_policy);
-        while let Some(preferred_node) = node.filter(|_| now < deadline) {
-            let mut known_epoch = leader_tracker.epoch();
-            let connect_result = match self.usable_connection(preferred_node, resend_policy) {
-                Some(connection) => Ok((preferred_node, connection)),
-                None => {
-                    let connect_result = tokio::select! {
-                        biased;
-                        result = self.connect_with_fallback(preferred_node, deadline, resend_policy) => result,
-                        // Nothing has been sent yet, so the new leader can be tried immediately.
-                        next_node = leader_tracker.wait_for_other_leader(preferred_node, known_epoch).boxed() => {
-                            self.suspend_nearest(preferred_node);
-                            (node, unreachable_target, now) = (Some(next_node), None, Instant::now());
-                            continue;
-                        }
-                    };
-                    (now, known_epoch) = (Instant::now(), leader_tracker.epoch());
-                    connect_result
+    fn run(mut self, operation: &'a LeaderRequest) -> BoxFuture<'a, Result<Answer, CallError>> {
+        Box::pin(async move {
+            let client = self.client;
+            while let Some(connection) = self.next_connection().await {
+                let known_epoch = client.leader.epoch();
+                let mut call =
+                    PendingCall::new(client, &connection, self.policy, Instant::now(), known_epoch);
+                let result = call.send(operation, self.deadline).await;
+                if !is_declined(&result) {
+                    return result;
                 }
+                self.on_declined(connection.node, known_epoch, result);
+            }
+            // The call was not executed: any attempt with an unknown outcome has returned above.
+            if let Some((node, known_node)) = self.unreachable_target {
+                let reason = known_node.unreachable_reason();
+                return Err(CallError::Unreachable { node, reason });
+            }
+            match self.last_error {
+                CallError::Timeout => Ok(Answer::Refused(Refusal::NotLeader(None))),
+                other => Err(other),
+            }
+        })
+    }
+
+    async fn pause(&self) {
+        sleep_until(self.deadline.min(Instant::now() + RETRY_DELAY)).await;
+    }
+
+    /// Connects to the next node or to a substitute. Returns `None` at the deadline, because a
+    /// request sent then would time out, and its outcome would be unknown.
+    async fn next_connection(&mut self) -> Option<Arc<ClientConnection>> {
+        let client = self.client;
+        if self.should_pause {
+            self.pause().await;
+        }
+        loop {
+            let node = self.node.filter(|_| Instant::now() < self.deadline)?;
+            let known_epoch = client.leader.epoch();
+            let connect_result = match client.usable_connection(node, self.policy) {
+                Some(connection) => Ok((node, connection)),
+                None => tokio::select! {
+                    biased;
+                    result = client.connect_with_fallback(node, self.deadline, self.policy) => result,
+                    // Nothing has been sent yet, so the new leader can be tried immediately.
+                    leader = client.leader.wait_for_other_leader(node, known_epoch) => {
+                        client.suspend_nearest(node);
+                        self.node = Some(leader);
+                        self.unreachable_target = None;
+                        continue;
+                    }
+                },
             };
             let (target, connection) = match connect_result {
                 Ok(target_and_connection) => target_and_connection,
                 Err(error) => {
-                    last_error = error;
-                    sleep_until(deadline.min(Instant::now() + RETRY_DELAY)).await;
-                    (node, now) = (directory.preferred(leader_tracker), Instant::now());
+                    self.last_error = error;
+                    self.pause().await;
+                    self.node = client.preferred_node();
                     continue;
                 }
             };
-            if target != preferred_node {
+            if target != node {
                 // Otherwise the unresponsive node would be tried first whenever its substitute is
                 // not the leader.
-                leader_tracker.switch_preferred(preferred_node, target);
-                self.suspend_nearest(preferred_node);
-                bypassed_node = Some(preferred_node);
-            } else if bypassed_node == Some(target) {
-                bypassed_node = None;
+                client.leader.switch_preferred(node, target);
+                client.suspend_nearest(node);
+                self.bypassed_node = Some(node);
+                self.unreachable_target =
+                    client.directory().node(node).map(|known_node| (node, known_node));
+            } else if self.bypassed_node == Some(target) {
+                self.bypassed_node = None;
             }
-            if now >= deadline {
-                // A request sent now would time out, and its outcome would be unknown.
-                if target != preferred_node {
-                    unreachable_target = directory
-                        .node(preferred_node)
-                        .map(|known_node| (preferred_node, known_node));
-                }
-                break;
-            }
-            let routing = Routing {
-                group: self.group,
-                policy: resend_policy,
-                is_to_nearest: self.preference(target, resend_policy).is_some(),
-                started_at: now,
-                known_epoch,
-            };
-            let build_request = |id| operation.clone().into_request(id);
-            let mut pending_call = PendingCall {
-                client: self,
-                connection: &connection,
-                sent_at: now,
-                has_ended: false,
-            };
-            let result = connection.call(self.group, build_request, deadline, Some(routing)).await;
-            pending_call.has_ended = true;
-            unreachable_target = None;
-            let next_node = match result.and_then(into_answer) {
-                Ok(Answer::Refused(Refusal::NotLeader(Some(hint))))
-                    if directory.node(hint).is_some() =>
+            return (Instant::now() < self.deadline).then_some(connection);
+        }
+    }
+
+    /// Chooses the next node after `target` has [declined](is_declined) the call.
+    fn on_declined(
+        &mut self,
+        target: NodeId,
+        known_epoch: Epoch,
+        result: Result<Answer, CallError>,
+    ) {
+        let client = self.client;
+        let directory = client.directory();
+        let preferred_node = self.node.unwrap_or(target);
+        self.unreachable_target = None;
+        let next_node = match result {
+            Ok(Answer::Refused(Refusal::NotLeader(Some(hint))))
+                if directory.node(hint).is_some() =>
+            {
+                client.on_redirect(target, hint, known_epoch, self.policy);
+                if self.bypassed_node == Some(hint)
+                    && let Some(known_node) = directory.node(hint)
                 {
-                    self.on_redirect(target, hint, known_epoch, resend_policy);
-                    if bypassed_node == Some(hint)
-                        && let Some(known_node) = directory.node(hint)
-                    {
-                        if hint == preferred_node {
-                            known_node.back_off(RETRY_DELAY..=RETRY_DELAY_MAX);
-                        }
-                        unreachable_target = Some((hint, known_node));
+                    if hint == preferred_node {
+                        known_node.back_off(RETRY_DELAY..=RETRY_DELAY_MAX);
                     }
-                    redirects.next_target(target, hint, directory)
+                    self.unreachable_target = Some((hint, known_node));
                 }
-                // Connecting to the leader merely took longer than connecting to a node without a
-                // replica.
-                Ok(Answer::Refused(Refusal::NotLeader(None)))
-                    if target != preferred_node
-                        && self.usable_connection(preferred_node, resend_policy).is_some() =>
-                {
-                    leader_tracker.prefer(preferred_node);
-                    preferred_node
-                }
-                Ok(Answer::Refused(Refusal::NotLeader(_) | Refusal::ShuttingDown)) => {
-                    self.skip_node(target)
-                }
-                Err(error @ CallError::Unreachable { .. }) => {
-                    last_error = error;
-                    self.skip_node(target)
-                }
-                result => {
-                    self.on_result(&connection, &operation, &routing, &result);
+                self.redirects.next_target(target, hint, directory)
+            }
+            // Connecting to the leader merely took longer than connecting to a node without a
+            // replica.
+            Ok(Answer::Refused(Refusal::NotLeader(None)))
+                if target != preferred_node
+                    && client.usable_connection(preferred_node, self.policy).is_some() =>
+            {
+                client.leader.prefer(preferred_node);
+                preferred_node
+            }
+            Ok(_) => client.skip_node(target),
+            Err(error) => {
+                self.last_error = error;
+                client.skip_node(target)
+            }
+        };
+        // All nodes were tried, or a redirect led back to an earlier node.
+        self.should_pause = next_node <= target;
+        self.node = Some(next_node);
+    }
+}
+
+impl Client {
+    /// Sends a request to the leader. Nearly always that is the first node, and it is connected.
+    pub(super) async fn route(
+        &self,
+        timeout: Duration,
+        operation: &LeaderRequest,
+        policy: ResendPolicy,
+    ) -> Result<Answer, CallError> {
+        let now = Instant::now();
+        let deadline = deadline::after(now, timeout);
+        let node = self.first_target(policy).filter(|_| !timeout.is_zero());
+        let known_epoch = self.leader.epoch();
+        let search = match node.and_then(|node| self.usable_connection(node, policy)) {
+            Some(connection) => {
+                let mut call = PendingCall::new(self, &connection, policy, now, known_epoch);
+                let result = call.send(operation, deadline).await;
+                if !is_declined(&result) {
                     return result;
                 }
-            };
-            if next_node <= target {
-                // All nodes were tried, or a redirect led back to an earlier node. Give the
-                // election time to finish.
-                sleep_until(deadline.min(Instant::now() + RETRY_DELAY)).await;
+                let mut search = Search::new(self, node, policy, deadline);
+                search.on_declined(connection.node, known_epoch, result);
+                search
             }
-            (node, now) = (Some(next_node), Instant::now());
-        }
-        // The call was not executed: any attempt with an unknown outcome has returned above.
-        if let Some((node, known_node)) = unreachable_target {
-            let reason = known_node.unreachable_reason();
-            return Err(CallError::Unreachable { node, reason });
-        }
-        match last_error {
-            CallError::Timeout => Ok(Answer::Refused(Refusal::NotLeader(None))),
-            other => Err(other),
-        }
+            None => Search::new(self, node, policy, deadline),
+        };
+        search.run(operation).await
     }
 
     fn on_redirect(&self, node: NodeId, hint: NodeId, known_epoch: Epoch, policy: ResendPolicy) {
@@ -244,7 +342,7 @@ impl Client {
         }
     }
 
-    /// Decides from a call's final result whether later calls go to the same node.
+    /// Decides from a call's result whether later calls go to the same node.
     fn on_result(
         &self,
         connection: &ClientConnection,

@@ -1,6 +1,7 @@
 //! Sessions: calls that are retried until there is a response, and executed at most once.
 
 use crate::client::Client;
+use crate::client::route::{LeaderRequest, ResendPolicy};
 use crate::error::CallError;
 use crate::random;
 use crate::transport::deadline;
@@ -29,7 +30,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The client ID of queries, which need no session.
-pub(super) const QUERY_CLIENT: ClientId = ClientId(0);
+const QUERY_CLIENT: ClientId = ClientId(0);
 
 /// A session with a replicated state machine. Each call is executed at most once, no matter how
 /// often or at which nodes it is retried. Calls are sequential; for concurrent calls see
@@ -170,8 +171,8 @@ impl Client {
         let mut session = Session::unopened(self, id, options);
         let deadline = deadline::from_now(options.timeout);
         let mut outcome_unknown = false;
-        let open_call =
-            session.send_with_retries(Sequence(0), Bytes::new(), deadline, &mut outcome_unknown);
+        let request = LeaderRequest::Call(id, Sequence(0), Bytes::new());
+        let open_call = session.send_with_retries(&request, deadline, &mut outcome_unknown);
         session.deduplicates =
             open_call.await? != REMEMBERS_NO_CALLS || NodeBug::RepeatedCall.is_planted();
         Ok(session)
@@ -204,9 +205,8 @@ impl Client {
         let deadline = deadline::from_now(options.timeout);
         let mut outcome_unknown = false;
         // Any sequence number except 0, which opens a session.
-        let read_future =
-            session.send_with_retries(Sequence(1), query, deadline, &mut outcome_unknown);
-        read_future.await
+        let request = LeaderRequest::Call(QUERY_CLIENT, Sequence(1), query);
+        session.send_with_retries(&request, deadline, &mut outcome_unknown).await
     }
 }
 
@@ -285,8 +285,8 @@ impl Session {
             // Not `Unknown`, because callers respond to that by retrying.
             return Err(SessionError::Refused(Refusal::SessionExpired));
         }
-        let sequence = Sequence(self.next_sequence - 1);
-        let result = self.send_with_retries(sequence, body, deadline, &mut outcome_unknown).await;
+        let request = LeaderRequest::Call(self.id, Sequence(self.next_sequence - 1), body);
+        let result = self.send_with_retries(&request, deadline, &mut outcome_unknown).await;
         let is_done = matches!(result, Ok(_) | Err(SessionError::AnswerTooLong { .. }));
         self.outcome_unknown = outcome_unknown || (is_done && !self.deduplicates);
         self.has_expired |= matches!(result, Err(SessionError::Refused(Refusal::SessionExpired)));
@@ -297,8 +297,7 @@ impl Session {
     /// without confirmation.
     async fn send_with_retries(
         &self,
-        sequence: Sequence,
-        body: Bytes,
+        request: &LeaderRequest,
         deadline: Instant,
         outcome_unknown: &mut bool,
     ) -> Result<Bytes, SessionError> {
@@ -326,8 +325,8 @@ impl Session {
                     false => ATTEMPT_TIMEOUT,
                 }
             });
-            let timeout = if time_remaining <= attempt_timeout {
-                // Reading the round-trip time would lock the connection.
+            let timeout = if !self.deduplicates || time_remaining <= attempt_timeout {
+                // This is the last attempt. Reading the round-trip time would lock the connection.
                 time_remaining
             } else {
                 let round_trip_allowance = self.client.round_trip() * ATTEMPT_ROUND_TRIPS;
@@ -335,18 +334,18 @@ impl Session {
                     attempt_timeout.max(round_trip_allowance).saturating_mul(timeout_multiplier),
                 )
             };
+            let policy = match self.id {
+                QUERY_CLIENT => ResendPolicy::Query,
+                _ if self.deduplicates => ResendPolicy::Once,
+                _ => ResendPolicy::Never,
+            };
+            let response = self.client.route(timeout, request, policy).await;
             let mut retry_delay = RETRY_DELAY;
             // Add jitter, so that clients that were rejected together do not retry together.
             let mut next_backoff = || {
                 let jittered_backoff = backoff.mul_f64(random::generator().random_range(0.5..1.0));
                 backoff = (backoff * 2).min(RETRY_DELAY_MAX);
                 jittered_backoff
-            };
-            let (id, body) = (self.id, body.clone());
-            let response = match self.deduplicates {
-                true => self.client.call_once(id, sequence, body, timeout).await,
-                // The call cannot be retried, so give it all the remaining time.
-                false => self.client.call(id, sequence, body, time_remaining).await,
             };
             match response {
                 Ok(Answer::Done(result)) => return Ok(result),

@@ -13,15 +13,19 @@ use consensus_core::{
     runtime::{Reply, Watch},
     service::{Answer, BUILT_IN_APPLICATION, Refusal},
 };
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Either, select};
 use quinn::Connection;
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    pin::pin,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicUsize, Ordering::SeqCst},
+    },
     time::Duration,
 };
 use tokio::{
-    sync::{Notify, watch},
+    sync::Notify,
     time::{Instant, sleep},
 };
 
@@ -138,10 +142,29 @@ pub(super) struct IsolationDetector {
     is_connected: Box<dyn Fn(NodeId) -> bool + Send + Sync>,
     connection_to: Box<dyn Fn(NodeId) -> Option<Connection> + Send + Sync>,
     acknowledgements: Mutex<BTreeMap<NodeId, Acknowledgements>>,
-    /// Wakes the open calls, which subscribe to it, after each check that finds no quorum for writes.
-    quorum_missing: watch::Sender<()>,
+    /// Wakes the open calls after each check that finds no quorum for writes.
+    quorum_missing: Notify,
+    open_call_count: AtomicUsize,
     call_opened: Notify,
     started_at: Instant,
+}
+
+/// Guard that keeps the detector checking while a call is open.
+struct OpenCall<'a>(&'a IsolationDetector);
+
+impl<'a> OpenCall<'a> {
+    fn new(detector: &'a IsolationDetector) -> Self {
+        if detector.open_call_count.fetch_add(1, SeqCst) == 0 {
+            detector.call_opened.notify_one();
+        }
+        Self(detector)
+    }
+}
+
+impl Drop for OpenCall<'_> {
+    fn drop(&mut self) {
+        self.0.open_call_count.fetch_sub(1, SeqCst);
+    }
 }
 
 impl IsolationDetector {
@@ -160,7 +183,8 @@ impl IsolationDetector {
             is_connected: Box::new(endpoint.weak_is_connected()),
             connection_to: Box::new(endpoint.weak_connection()),
             acknowledgements: Mutex::default(),
-            quorum_missing: watch::Sender::new(()),
+            quorum_missing: Notify::new(),
+            open_call_count: AtomicUsize::new(0),
             call_opened: Notify::new(),
             started_at: Instant::now(),
         });
@@ -236,37 +260,34 @@ impl IsolationDetector {
     }
 
     /// Waits for the response to a call, and abandons the call if its quorum is lost first.
-    pub(super) async fn finish_call(&self, kind: CallKind, reply: Reply) -> Answer {
-        tokio::select! {
-            biased;
-            response = reply => response,
-            () = self.wait_for_lost_quorum(kind) => match kind {
-                CallKind::Read => Answer::Refused(Refusal::NotLeader(None)),
-                CallKind::Write => Answer::Unknown,
-            },
-        }
-    }
-
-    async fn wait_for_lost_quorum(&self, kind: CallKind) {
-        let mut quorum_missing = self.quorum_missing.subscribe();
-        self.call_opened.notify_one();
-        let silence_min = match kind {
-            CallKind::Read => Duration::ZERO,
-            CallKind::Write => self.quorums.write_silence_min,
-        };
-        let mut waited = Duration::ZERO;
-        while waited < READ_ONLY_WAIT_MAX
-            && quorum_missing.changed().await.is_ok()
-            && !self.lacks_quorum_after(kind, silence_min)
-        {
-            waited += PROBE_INTERVAL;
+    pub(super) async fn finish_call(&self, kind: CallKind, mut reply: Reply) -> Answer {
+        let _open_call = OpenCall::new(self);
+        let mut check_count = 0;
+        loop {
+            let quorum_missing = pin!(self.quorum_missing.notified());
+            if let Either::Left((response, _)) = select(&mut reply, quorum_missing).await {
+                return response;
+            }
+            check_count += 1;
+            let silence_min = match kind {
+                CallKind::Read => Duration::ZERO,
+                CallKind::Write => self.quorums.write_silence_min,
+            };
+            if self.lacks_quorum_after(kind, silence_min)
+                || PROBE_INTERVAL * check_count >= READ_ONLY_WAIT_MAX
+            {
+                return match kind {
+                    CallKind::Read => Answer::Refused(Refusal::NotLeader(None)),
+                    CallKind::Write => Answer::Unknown,
+                };
+            }
         }
     }
 
     /// Checks the peers on behalf of all open calls. An idle node sets no timer.
     async fn monitor_peers(&self) {
         loop {
-            if self.quorum_missing.receiver_count() == 0 {
+            if self.open_call_count.load(SeqCst) == 0 {
                 self.call_opened.notified().await;
             }
             sleep(PROBE_INTERVAL).await;
@@ -279,7 +300,7 @@ impl IsolationDetector {
                 }
             }
             if self.lacks_quorum(CallKind::Write) {
-                self.quorum_missing.send_replace(());
+                self.quorum_missing.notify_waiters();
             }
         }
     }

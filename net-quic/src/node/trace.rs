@@ -18,14 +18,14 @@ pub(super) struct RequestTrace {
 }
 
 impl RequestTrace {
-    /// Returns `None` if the span is disabled.
+    /// Returns `None` if the span is disabled. Boxed, because every open call holds the result.
     #[inline]
     pub(super) fn begin(
         group: GroupId,
         client: ClientId,
         sequence: Sequence,
         bytes: usize,
-    ) -> Option<Self> {
+    ) -> Option<Box<Self>> {
         let span = tracing::trace_span!(
             target: "consensus_request",
             "request",
@@ -36,7 +36,7 @@ impl RequestTrace {
             index = Empty,
             leader = Empty,
         );
-        (!span.is_disabled()).then(|| Self { span, started_at: Instant::now() })
+        (!span.is_disabled()).then(|| Box::new(Self { span, started_at: Instant::now() }))
     }
 
     /// Records the leader and the applied index, which is that of the request or a later one.

@@ -20,6 +20,7 @@ pub(crate) mod admission;
 pub(crate) mod bootstrap;
 pub(crate) mod bulk;
 pub(crate) mod call;
+mod call_set;
 pub(crate) mod close;
 pub(crate) mod cluster_settings;
 pub(crate) mod config;

@@ -2,6 +2,7 @@
 
 use crate::pki::identity::Role;
 use crate::transport::call::{ClientRequest, ClientResponse, WHOLE_HOST};
+use crate::transport::call_set::CallSet;
 use crate::transport::frame::FrameReader;
 use crate::transport::group_view::GroupView;
 use crate::transport::handshake::{CloseReason, EstablishedConnection};
@@ -216,7 +217,7 @@ async fn serve<G: Gateway>(
     tokio::pin!(view_update);
     // The groups that this client has addressed, and a leader watch for each.
     let (mut watched_groups, mut leader_changes) = (BTreeSet::new(), FuturesUnordered::new());
-    let mut calls_in_flight = FuturesUnordered::new();
+    let mut calls_in_flight = CallSet::new();
     let mut open_calls = OpenCalls::default();
     let mut closing = shared.closing.subscribe();
     let mut is_reading = true;
@@ -236,7 +237,7 @@ async fn serve<G: Gateway>(
                 // packet.
                 yield_now().await;
             }
-            while let Some(Some((group, response))) = calls_in_flight.next().now_or_never() {
+            while let Some((group, response)) = calls_in_flight.try_next() {
                 open_calls.end(group);
                 response_writer.add(&response);
             }
@@ -267,9 +268,13 @@ async fn serve<G: Gateway>(
                         .add(&ClientResponse::from_answer(id, Answer::Refused(Refusal::Busy)));
                 }
                 Dispatch::Pending(id, pending_request) => {
-                    open_calls.begin(group);
                     let pending_response = handle_request(&service.gateway, id, pending_request);
-                    calls_in_flight.push(async move { (group, pending_response.await) });
+                    match calls_in_flight
+                        .start(pending_response.map(move |response| (group, response)))
+                    {
+                        Some((_, response)) => response_writer.add(&response),
+                        None => open_calls.begin(group),
+                    }
                 }
                 Dispatch::Completed(response) => response_writer.add(&response),
             }
@@ -290,7 +295,7 @@ async fn serve<G: Gateway>(
         let is_between_calls = is_idle && !frames.has_partial_frame();
         tokio::select! {
             biased;
-            Some((group, response)) = calls_in_flight.next(), if !calls_in_flight.is_empty() => {
+            (group, response) = calls_in_flight.next(), if !calls_in_flight.is_empty() => {
                 open_calls.end(group);
                 response_writer.add(&response);
                 has_responded = true;
@@ -417,7 +422,7 @@ fn dispatch_request<G: Gateway>(
             Dispatch::Completed(ClientResponse::Text { id, text })
         }
         ClientRequest::Manage { id, what: operation } if role == Role::Operator => {
-            Dispatch::Pending(id, Pending::Manage(operation))
+            Dispatch::Pending(id, Pending::Operator(OperatorRequest::Manage(operation)))
         }
         ClientRequest::Manage { id, .. } => Dispatch::Completed(ClientResponse::Denied {
             id,
@@ -431,10 +436,13 @@ fn dispatch_request<G: Gateway>(
                 why: "only an operator certificate may take a backup".into(),
             })
         }
-        ClientRequest::KeepBackup { id, from } => Dispatch::Pending(id, Pending::KeepBackup(from)),
-        ClientRequest::ReadBackup { id, snapshot, offset, bytes } => {
-            Dispatch::Pending(id, Pending::ReadBackup(snapshot, offset, bytes))
+        ClientRequest::KeepBackup { id, from } => {
+            Dispatch::Pending(id, Pending::Operator(OperatorRequest::KeepBackup(from)))
         }
+        ClientRequest::ReadBackup { id, snapshot, offset, bytes } => Dispatch::Pending(
+            id,
+            Pending::Operator(OperatorRequest::ReadBackup(snapshot, offset, bytes)),
+        ),
         ClientRequest::Link { id, command } => {
             Dispatch::Completed(handle_link_command(shared, role, id, &command))
         }
@@ -462,33 +470,52 @@ pub(crate) enum Pending {
     /// Handled by another group's service.
     Routed(BoxedFuture<'static, ClientResponse>),
     Call(ClientId, Sequence, Bytes),
+    Operator(OperatorRequest),
+}
+
+pub(crate) enum OperatorRequest {
     Manage(Manage),
     KeepBackup(Index),
     ReadBackup(SnapshotId, u64, u32),
 }
 
-/// Runs a request. All kinds share this one future type, so that calls need no boxing.
-async fn handle_request(
+/// Runs a request. Only calls are frequent, so the others are boxed to keep the future small.
+#[inline]
+fn handle_request(
     gateway: &impl Gateway,
     id: u64,
     pending_request: Pending,
-) -> ClientResponse {
-    let backup_result = match pending_request {
-        Pending::Routed(pending_response) => return pending_response.await,
-        Pending::Call(client, sequence, body) => {
-            return ClientResponse::from_answer(id, gateway.call(client, sequence, body).await);
+) -> impl Future<Output = ClientResponse> + Send {
+    match pending_request {
+        Pending::Call(client, sequence, body) => gateway
+            .call(client, sequence, body)
+            .map(move |answer| ClientResponse::from_answer(id, answer))
+            .left_future(),
+        Pending::Routed(pending_response) => {
+            (pending_response as BoxedFuture<'_, _>).right_future()
         }
-        Pending::Manage(operation) => {
+        Pending::Operator(request) => {
+            handle_operator_request(gateway, id, request).boxed().right_future()
+        }
+    }
+}
+
+async fn handle_operator_request(
+    gateway: &impl Gateway,
+    id: u64,
+    request: OperatorRequest,
+) -> ClientResponse {
+    let backup_result = match request {
+        OperatorRequest::Manage(operation) => {
             return ClientResponse::from_answer(id, gateway.manage(operation).await);
         }
-        // Backup requests are rare and their futures are large, so box them.
-        Pending::KeepBackup(from) => Box::pin(gateway.keep_backup(from)).await.map(|manifest| {
+        OperatorRequest::KeepBackup(from) => gateway.keep_backup(from).await.map(|manifest| {
             let mut bytes = Vec::new();
             manifest.put(&mut bytes);
             bytes.into()
         }),
-        Pending::ReadBackup(snapshot, offset, bytes) => {
-            Box::pin(gateway.read_backup(snapshot, offset, bytes)).await
+        OperatorRequest::ReadBackup(snapshot, offset, bytes) => {
+            gateway.read_backup(snapshot, offset, bytes).await
         }
     };
     match backup_result {

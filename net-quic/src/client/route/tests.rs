@@ -34,7 +34,8 @@ fn start_nodes(node_count: u16) -> (Vec<Endpoint>, Client) {
 }
 
 async fn call_once(client: &Client) -> Result<Answer, CallError> {
-    let call = client.call_once(ClientId(1), Sequence(1), Bytes::new(), TIMEOUT);
+    let request = LeaderRequest::Call(ClientId(1), Sequence(1), Bytes::new());
+    let call = client.route(TIMEOUT, &request, ResendPolicy::Once);
     call.await
 }
 
