@@ -3,16 +3,18 @@
 //! Everything follows from one seed. Each client has its own [`Pcg64`] stream, so its operations do
 //! not depend on how fast the others are served, and a seed replays across releases.
 
-use crate::{app::kv, recorder::Kind, zipf::Keys};
-use bytes::Bytes;
-use consensus_core::kv::Operation;
+use crate::{app, recorder::Kind, zipf::Keys};
+use bytes::{Bytes, BytesMut};
+use consensus_core::kv::{self, Operation};
 use rand::{Rng, RngExt};
 use rand_distr::{Distribution, Exp};
 use rand_pcg::Pcg64;
-use std::time::Duration;
+use std::{mem, ops::Range, time::Duration};
 
 /// Bytes at the head of every value that make it unique.
 const UNIQUE_PREFIX_BYTES: usize = 16;
+/// The key in an encoded put, after the kind and the length of the key.
+const KEY_BYTES: Range<usize> = 2..10;
 
 /// The operations of all clients.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -92,7 +94,8 @@ impl Workload {
         Ok(Operations {
             keys: Keys::new(self.keys, self.zipf)?,
             read_ratio: self.read_ratio,
-            value_buffer,
+            put_body: kv::put(&[0; KEY_BYTES.end - KEY_BYTES.start], &value_buffer),
+            value_len: self.payload,
             site: None,
             client,
             sequence: 0,
@@ -106,8 +109,10 @@ impl Workload {
 pub struct Operations {
     keys: Keys,
     read_ratio: f64,
-    value_buffer: Vec<u8>,
-    site: Option<SiteKeys>,
+    /// The newest put, encoded. The next one changes only its key and the start of its value.
+    put_body: Bytes,
+    value_len: usize,
+    site: Option<Box<SiteKeys>>,
     client: u32,
     sequence: u64,
     rng: Pcg64,
@@ -145,27 +150,41 @@ impl Operations {
         site_count: usize,
         share: f64,
     ) {
-        self.site = Some(SiteKeys {
+        self.site = Some(Box::new(SiteKeys {
             site: site as u64,
             site_count: site_count as u64,
             key_count: workload.keys,
             share,
             rng: seeded_rng(workload.seed, RngStream::SiteKeys, self.client),
-        });
+        }));
     }
 
     /// Returns a write to the given key, for keys that must exist before they are read. Like every
     /// value of this client, the value is unique and has the workload's size.
     pub fn put(&mut self, key: u64) -> Operation {
-        self.write(kv::key(key))
+        self.sequence += 1;
+        // This copies the body only if the previous operation is still in use.
+        let mut body = BytesMut::from(mem::take(&mut self.put_body));
+        let value_start = body.len() - self.value_len;
+        let unique_prefix = u128::from(self.client) << 64 | u128::from(self.sequence);
+        body[KEY_BYTES].copy_from_slice(&key.to_be_bytes());
+        body[value_start..][..UNIQUE_PREFIX_BYTES].copy_from_slice(&unique_prefix.to_be_bytes());
+        // After `split`, the reference count survives these conversions instead of being reallocated.
+        self.put_body = body.split().freeze();
+        Operation::Put {
+            key: self.put_body.slice(KEY_BYTES),
+            value: self.put_body.slice(value_start..),
+        }
     }
 
-    fn write(&mut self, key: Bytes) -> Operation {
-        self.sequence += 1;
-        self.value_buffer[..8].copy_from_slice(&u64::from(self.client).to_be_bytes());
-        self.value_buffer[8..UNIQUE_PREFIX_BYTES].copy_from_slice(&self.sequence.to_be_bytes());
-        let value = Bytes::copy_from_slice(&self.value_buffer);
-        Operation::Put { key, value }
+    /// Encodes an operation. The newest put is encoded already.
+    pub(crate) fn encode(&self, operation: &Operation) -> Bytes {
+        match operation {
+            Operation::Put { key, .. } if std::ptr::eq(&key[..], &self.put_body[KEY_BYTES]) => {
+                self.put_body.clone()
+            }
+            operation => kv::encode(operation),
+        }
     }
 }
 
@@ -174,13 +193,13 @@ impl Iterator for Operations {
 
     fn next(&mut self) -> Option<Self::Item> {
         let key = self.keys.draw(&mut self.rng);
-        let key = kv::key(self.site.as_mut().map_or(key, |site| site.localize(key)));
+        let key = self.site.as_mut().map_or(key, |site| site.localize(key));
         // A share of 0 draws no random number, so that the other draws stay the same.
         if self.read_ratio > 0.0 && self.rng.random_bool(self.read_ratio) {
             self.sequence += 1;
-            return Some((Kind::Read, Operation::Get { key }));
+            return Some((Kind::Read, Operation::Get { key: app::kv::key(key) }));
         }
-        Some((Kind::Write, self.write(key)))
+        Some((Kind::Write, self.put(key)))
     }
 }
 
@@ -284,6 +303,18 @@ mod tests {
     }
 
     #[test]
+    fn reusing_the_body_changes_no_operation() {
+        let mut reusing = Workload::default().client(3).unwrap();
+        let retained: Vec<_> = reusing.clone().take(5).collect();
+        for (_, expected) in &retained {
+            let (_, operation) = reusing.next().unwrap();
+            assert_eq!(&operation, expected);
+            assert_eq!(reusing.encode(&operation), kv::encode(expected));
+            assert_eq!(reusing.encode(&retained[0].1), kv::encode(&retained[0].1));
+        }
+    }
+
+    #[test]
     fn every_value_is_written_once() {
         let mut seen_values = BTreeSet::new();
         for op in (0..5).flat_map(operations_of) {
@@ -359,7 +390,7 @@ mod tests {
     #[test]
     fn a_site_uses_its_own_keys_for_the_given_share() {
         let workload = Workload { keys: 10, ..Workload::default() };
-        let site_keys = [2, 5, 8].map(kv::key);
+        let site_keys = [2, 5, 8].map(app::kv::key);
         // Of the remaining operations, three in ten hit these keys by chance.
         for (share, expected) in [(1.0, 2_000..2_001), (0.5, 1_200..1_400), (0.0, 500..700)] {
             let mut operations = workload.client(0).unwrap();

@@ -19,7 +19,13 @@ pub fn transfer(node_count: u16, account: u64, age: u64, note: Bytes) -> Operati
 /// The body of an operation.
 #[must_use]
 pub fn body(operation: &Operation) -> Bytes {
-    encode(operation)
+    let Operation::Transfer { updates, note, .. } = operation else {
+        return encode(operation);
+    };
+    // Reserve enough for typical numbers, so that the buffer is allocated once.
+    let mut body = Vec::with_capacity(16 * (1 + updates.len()) + note.len());
+    operation.encode(&mut body);
+    body.into()
 }
 
 /// Classifies a response. An abort is a valid result, but not a completed operation.

@@ -148,8 +148,11 @@ impl<C: Caller> Load<C> {
         loop {
             let sent_at = backs_off.then(|| self.now());
             let body = request.body.clone();
-            let (outcome, response) =
-                self.request_once(client, intended_start, group, client.sequence(), body).await;
+            // Not through `request_once`: thousands of these futures compete for the CPU cache.
+            let Some(attempt) = self.request(group, client.sequence(), body, deadline) else {
+                return (Outcome::Timeout, None);
+            };
+            let (outcome, response) = C::execute(self, client, attempt).await;
             let Some(sent_at) = sent_at else {
                 return (outcome, response);
             };
@@ -183,13 +186,22 @@ impl<C: Caller> Load<C> {
         sequence: Sequence,
         body: Bytes,
     ) -> Response {
-        let deadline = self.deadline(client, intended_start);
-        let timeout = deadline.saturating_sub(self.now());
-        if timeout.is_zero() {
-            return (Outcome::Timeout, None);
+        match self.request(group, sequence, body, self.deadline(client, intended_start)) {
+            Some(request) => C::execute(self, client, request).await,
+            None => (Outcome::Timeout, None),
         }
-        let request = Request { group, sequence, body, timeout, deadline };
-        C::execute(self, client, request).await
+    }
+
+    /// Returns `None` if `deadline` has passed.
+    fn request(
+        &self,
+        group: usize,
+        sequence: Sequence,
+        body: Bytes,
+        deadline: Duration,
+    ) -> Option<Request> {
+        let timeout = deadline.saturating_sub(self.now());
+        (!timeout.is_zero()).then_some(Request { group, sequence, body, timeout, deadline })
     }
 
     fn deadline(&self, client: &LoadClient, intended_start: Duration) -> Duration {

@@ -29,6 +29,25 @@ pub struct Question {
     pub account: Option<u64>,
 }
 
+/// A client's sessions by group. The first is inline, which saves a cache miss in every operation.
+#[derive(Default)]
+pub(super) struct Sessions {
+    first: Option<Session>,
+    others: Vec<Option<Session>>,
+}
+
+impl Sessions {
+    pub(super) fn of_group(&mut self, group: usize) -> &mut Option<Session> {
+        if group == 0 {
+            return &mut self.first;
+        }
+        if self.others.len() < group {
+            self.others.resize_with(group, || None);
+        }
+        &mut self.others[group - 1]
+    }
+}
+
 /// One client.
 pub struct LoadClient {
     /// Its index among the clients.
@@ -46,7 +65,7 @@ pub struct LoadClient {
     pub(super) age: u64,
     pub(super) backoff: Backoff,
     /// Its session in each group. A session stays consistent if a call is abandoned at any point.
-    pub(super) sessions: AssertUnwindSafe<Vec<Option<Session>>>,
+    pub(super) sessions: AssertUnwindSafe<Sessions>,
     participants: Participants,
     contract: Contract,
     node_count: u16,
@@ -80,7 +99,7 @@ impl LoadClient {
             kind: Kind::Write,
             age: 1,
             backoff: Backoff::new(seeded_rng(workload.seed, RngStream::Backoff, client_number)),
-            sessions: AssertUnwindSafe(Vec::new()),
+            sessions: AssertUnwindSafe(Sessions::default()),
             participants: Participants::new(node_count, None),
             contract,
             node_count,
@@ -159,10 +178,7 @@ impl LoadClient {
         match self.contract {
             Contract::Register | Contract::ReplicatedLog => Question {
                 kind,
-                body: match &operation {
-                    kv::Operation::Put { key, value } => kv::put(key, value),
-                    operation => kv::encode(operation),
-                },
+                body: self.operations.encode(&operation),
                 operation: Some(operation),
                 transaction: None,
                 account: None,

@@ -126,12 +126,11 @@ impl Caller for Connections {
     }
 
     async fn execute(load: &Load<Self>, client: &mut LoadClient, request: Request) -> Response {
-        let deadline = request.deadline;
-        let response = match load.send(client, request).await {
+        let response = match load.send(client, &request).await {
             Ok(result) => Answer::Done(result),
             Err(SessionError::Refused(refusal)) => Answer::Refused(refusal),
             Err(error) if error.is_unknown() => {
-                return match load.now() >= deadline {
+                return match load.now() >= request.deadline {
                     true => (Outcome::Timeout, None),
                     false => (Outcome::Unknown, None),
                 };
@@ -180,19 +179,25 @@ impl Load<Connections> {
 
     /// Sends a query without a session, or a command in the client's session, which it opens first
     /// if necessary.
-    async fn send(&self, client: &mut LoadClient, request: Request) -> Result<Bytes, SessionError> {
-        let Request { group, sequence, body, mut timeout, deadline } = request;
-        let group_client = self.group_client(client.number, group);
+    async fn send(
+        &self,
+        client: &mut LoadClient,
+        request: &Request,
+    ) -> Result<Bytes, SessionError> {
+        let Request { group, sequence, mut timeout, .. } = *request;
         if client.kind == Kind::Read && sequence != Sequence(0) {
-            return group_client.read(body, timeout).await;
+            return self
+                .group_client(client.number, group)
+                .read(request.body.clone(), timeout)
+                .await;
         }
-        client.sessions.resize_with(self.groups.count(), || None);
-        let slot = &mut client.sessions[group];
+        let slot = client.sessions.of_group(group);
         let session = match slot {
             Some(session) => session,
             None => {
+                let group_client = self.group_client(client.number, group);
                 let session_result = Box::pin(group_client.session(timeout)).await;
-                timeout = deadline.saturating_sub(self.now());
+                timeout = request.deadline.saturating_sub(self.now());
                 slot.insert(session_result.map_err(|error| match error {
                     // The command itself has not been sent.
                     SessionError::Unknown => SessionError::Refused(Refusal::NotLeader(None)),
@@ -204,7 +209,7 @@ impl Load<Connections> {
             return Ok(Bytes::new());
         }
         session.patience = timeout;
-        let result = session.call(body).await;
+        let result = session.call(request.body.clone()).await;
         if matches!(result, Err(SessionError::Refused(Refusal::SessionExpired))) {
             *slot = None;
         }

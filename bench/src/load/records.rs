@@ -435,7 +435,8 @@ const MAX_FULL_VALUE_BYTES: usize = 64;
 fn shorten_operation(operation: kv::Operation) -> kv::Operation {
     match operation {
         kv::Operation::Put { key, value } => {
-            kv::Operation::Put { key, value: shorten_value(value) }
+            // The key is a slice of the request, and would keep the whole value alive.
+            kv::Operation::Put { key: Bytes::copy_from_slice(&key), value: shorten_value(value) }
         }
         other => other,
     }
