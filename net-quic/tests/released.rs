@@ -1,8 +1,6 @@
 //! Source compatibility: programs written against the first release still compile.
 //!
-//! An exhaustive public struct cannot gain a field, because struct literals name them all, and an
-//! exhaustive public enum cannot gain a variant. A rename keeps the old name as an alias, and adds
-//! a line here that uses it.
+//! `.ci/api` checks the fields and variants of released types.
 #![allow(deprecated, unused, clippy::all, clippy::unwrap_used)]
 
 use consensus_core::NodeId;
@@ -53,95 +51,6 @@ mod front {
         }
         session.call(&b"bytes"[..]).await;
         tokio::spawn(async move { session.call(text).await });
-    }
-    fn endpoint_config(it: EndpointConfig) {
-        let EndpointConfig { node, boot, disk, cluster, address, identity, members, limits, link } =
-            it;
-    }
-    fn limits(it: Limits) {
-        let Limits {
-            frame_bytes_max,
-            queue_bytes,
-            frame_deadline,
-            handshake_deadline,
-            idle_timeout,
-            keep_alive,
-            connection_age,
-            receive_window,
-            stream_receive_window,
-            send_window,
-            snapshot_bytes_per_second,
-            initial_rtt,
-            handshakes_unvalidated,
-            handshakes,
-            handshakes_from_one,
-            clients,
-            clients_of_one,
-            calls,
-            backoff,
-            other_disk,
-            versions,
-        } = it;
-    }
-    fn link_error(it: LinkError) {
-        let LinkError { command, reason } = it;
-    }
-    fn role(it: Role) {
-        match it {
-            Role::Node(_) => {}
-            Role::Client => {}
-            Role::Operator => {}
-            Role::Authority => {}
-        }
-    }
-    fn name(it: Name) {
-        let Name { cluster, role, not_after } = it;
-    }
-}
-
-#[cfg(feature = "hostile")]
-mod hostile {
-    use net_quic::hostile::*;
-    fn raw(it: Raw) {
-        let Raw { endpoint, connection } = it;
-    }
-    fn hello(it: Hello) {
-        let Hello { magic, cluster, node, disk, boot, versions, frame_bytes_max } = it;
-    }
-}
-
-mod node {
-    use consensus_core::runtime::Runnable;
-    use net_quic::node::*;
-    fn durability(it: Durability) {
-        match it {
-            Durability::Fsync { dir, options } => {}
-            Durability::Memory => {}
-        }
-    }
-    fn settings<A: Runnable>(it: Settings<A>) {
-        let Settings {
-            cluster,
-            node,
-            identity,
-            members,
-            joins,
-            contacts,
-            listen,
-            durability,
-            files,
-            protocol,
-            runtime,
-            limits,
-            link,
-        } = it;
-    }
-    fn joins(it: Joins) {
-        match it {
-            Joins::Founds => {}
-            Joins::New => {}
-            Joins::Again(_) => {}
-        }
     }
 }
 
