@@ -7,7 +7,7 @@ use bench::{
 };
 use consensus_core::{
     runtime::Runnable,
-    sim::{Outcome, Settings, simulate_nodes},
+    sim::{Outcome, Settings, simulate_nodes, suite::scaled},
 };
 use multipaxos::MultiPaxos;
 use paxos::Paxos;
@@ -19,7 +19,7 @@ const RULES: [&str; 4] =
     ["every_call_ends", "quorum_serves_soon", "payload_crosses_once", "idle_cluster_rests"];
 
 fn check_seeds(run: fn(u64, &Settings) -> Outcome) {
-    let seeds = std::env::var("PROGRESS_SEEDS").unwrap_or_else(|_| "0..100".into());
+    let seeds = std::env::var("PROGRESS_SEEDS").unwrap_or_else(|_| format!("0..{}", scaled(100)));
     let (first_seed, end) = seeds.split_once("..").expect("PROGRESS_SEEDS is FIRST..END");
     for seed in first_seed.parse().expect("a seed")..end.parse().expect("a seed") {
         let outcome = run(seed, &Settings::default());

@@ -8,6 +8,7 @@ use consensus_core::{
         RunOptions,
         measure::{Idle, Laboratory},
         simulate,
+        suite::scaled,
     },
 };
 use raft::Raft;
@@ -34,7 +35,7 @@ fn an_idle_coordinator_costs_next_to_nothing() {
 
 /// Under all faults of the simulator.
 fn check_all_properties<A: Algorithm>() {
-    for seed in 0..50 {
+    for seed in 0..scaled(50) {
         let allow_quiescence: fn(&mut A) = match seed % 2 {
             0 => |machine| machine.may_rest(0),
             _ => |machine| machine.may_rest(2),

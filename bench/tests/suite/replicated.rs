@@ -10,7 +10,7 @@ use consensus_core::{
     fault::FaultKind,
     replicated::Options,
     sharded,
-    sim::{Settings, hold, repeats},
+    sim::{Settings, hold, repeats, suite::scaled},
 };
 
 /// AC1 to AC3 and `one_disk` under all faults, then progress once a core of nodes is healed, then a constant
@@ -39,13 +39,13 @@ fn check_all_properties<A: Algorithm>(seed_count: u64) {
 }
 
 #[test]
-fn three_hundred_seeds_over_raft_keep_every_guarantee() {
-    check_all_properties::<OverRaft>(300);
+fn random_seeds_over_raft_keep_every_guarantee() {
+    check_all_properties::<OverRaft>(scaled(300));
 }
 
 #[test]
-fn a_hundred_seeds_over_multipaxos_keep_every_guarantee() {
-    check_all_properties::<OverMultiPaxos>(100);
+fn random_seeds_over_multipaxos_keep_every_guarantee() {
+    check_all_properties::<OverMultiPaxos>(scaled(100));
 }
 
 /// The seed determines the whole run.

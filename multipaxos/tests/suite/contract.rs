@@ -1,6 +1,7 @@
 //! The tests that every algorithm of this contract must pass.
 
 use crate::simulation::enable_churn;
+use consensus_core::sim::suite::scaled;
 use multipaxos::{MultiPaxos, Options};
 
 fn retain_no_entries(options: &mut Options) {
@@ -8,14 +9,14 @@ fn retain_no_entries(options: &mut Options) {
 }
 
 consensus_core::contract_tests! { common for MultiPaxos:
-    seeds_keep_every_guarantee(0..300);
+    seeds_keep_every_guarantee(0..scaled(300));
     the_same_seed_takes_the_same_steps(1_000..1_020);
     tracing_does_not_change_a_run(0..5);
 }
 
 consensus_core::contract_tests! { replicated_log for MultiPaxos:
     the_scenarios_of_the_contract_hold(&Options::set);
-    members_and_leaders_may_change_under_faults(0..500, enable_churn);
+    members_and_leaders_may_change_under_faults(0..scaled(500), enable_churn);
     lagging_nodes_catch_up_by_snapshots(retain_no_entries);
     logs_may_be_evicted_from_memory_under_faults(10_000..10_040);
     any_history_of_members_and_disks_keeps_every_guarantee(0..200);

@@ -6,7 +6,7 @@ use consensus_core::{
     fault::FaultKind,
     log::Commands,
     model::{Bounds, Exploration, State, World as Model},
-    sim::{Outcome, RunOptions, Settings, simulate},
+    sim::{Outcome, RunOptions, Settings, simulate, suite::scaled},
 };
 use multipaxos::{MultiPaxos, Options, Role};
 
@@ -76,7 +76,7 @@ fn groups_that_fail_together_with_their_machines_keep_every_guarantee() {
 fn a_quiescent_leader_whose_disk_is_full_hands_over() {
     let settings =
         Settings { faults: vec![FaultKind::Enospc], operations: 8, ..Settings::default() };
-    for seed in 0..60 {
+    for seed in 0..scaled(60) {
         let outcome =
             simulate::<MultiPaxos>(seed, RunOptions::new(&settings).with_groups(4)).outcome;
         assert_eq!(outcome.violation, None, "seed {seed}");

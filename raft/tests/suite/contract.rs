@@ -1,5 +1,6 @@
 //! The tests that every algorithm of this contract must pass.
 
+use consensus_core::sim::suite::scaled;
 use raft::{Options, Raft};
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ consensus_core::contract_tests! { common for Raft:
 
 consensus_core::contract_tests! { replicated_log for Raft:
     the_scenarios_of_the_contract_hold(&Options::set);
-    members_and_leaders_may_change_under_faults(0..200, enable_churn);
+    members_and_leaders_may_change_under_faults(0..scaled(200), enable_churn);
     lagging_nodes_catch_up_by_snapshots(retain_no_entries);
     logs_may_be_evicted_from_memory_under_faults(10_000..10_080);
     any_history_of_members_and_disks_keeps_every_guarantee(0..250);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use consensus_core::{
     Index, NodeId, StateMachine,
     runtime::Shared,
-    sim::{Chance, MachineTest, Settings, run_machine},
+    sim::{Chance, MachineTest, Settings, run_machine, suite::scaled},
 };
 use raft::Raft;
 use std::{
@@ -128,12 +128,16 @@ fn random_command(rng: &mut Chance) -> Vec<u8> {
 }
 
 #[test]
-fn a_correct_state_machine_passes_a_thousand_seeds() {
-    let totals = run_machine::<Raft, Store>(0..1_000, random_command);
+fn a_correct_state_machine_passes_random_seeds() {
+    let totals = run_machine::<Raft, Store>(0..scaled(1_000), random_command);
     println!("{} events, {:?}, {:?}", totals.events, totals.snapshots, totals.checks);
-    assert!(totals.snapshots.0 > 1_000 && totals.snapshots.1 > 100, "{:?}", totals.snapshots);
-    assert!(totals.checks["replicas have the same state"] > 100_000);
-    assert!(totals.checks["snapshots restore the state"] > 1_000);
+    assert!(
+        totals.snapshots.0 > scaled(1_000) && totals.snapshots.1 > scaled(100),
+        "{:?}",
+        totals.snapshots
+    );
+    assert!(totals.checks["replicas have the same state"] > scaled(100_000));
+    assert!(totals.checks["snapshots restore the state"] > scaled(1_000));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use consensus_core::{
     fault::FaultKind,
-    sim::{Outcome, Settings, hold, run_with},
+    sim::{Outcome, Settings, hold, run_with, suite::scaled},
 };
 use threephase::{Mode, Options, ThreePhase};
 
@@ -25,24 +25,24 @@ fn force_mode(options: &mut Options, mode: Mode) {
 fn assert_invariants(mode: Mode, seeds: std::ops::Range<u64>, fault_kind_count: usize) {
     let totals =
         hold::<ThreePhase>(seeds, &Settings::default(), &|options| force_mode(options, mode));
-    totals.assert_busy(fault_kind_count, 5_000);
+    totals.assert_busy(fault_kind_count, scaled(5_000));
 }
 
 /// AC1 to AC5 in a synchronous network whose nodes crash and restart.
 #[test]
 fn classic_mode_holds_inside_its_assumptions() {
-    assert_invariants(Mode::Classic, 0..250, 8);
+    assert_invariants(Mode::Classic, 0..scaled(250), 8);
 }
 
 #[test]
 fn classic_mode_holds_inside_its_assumptions_on_more_seeds() {
-    assert_invariants(Mode::Classic, 250..500, 8);
+    assert_invariants(Mode::Classic, scaled(250)..scaled(500), 8);
 }
 
 /// AC1 to AC5 whatever the network does.
 #[test]
 fn quorum_mode_holds_under_partitions_and_any_delay() {
-    assert_invariants(Mode::Quorum, 0..500, 12);
+    assert_invariants(Mode::Quorum, 0..scaled(500), 12);
 }
 
 /// TH-04: the partition that breaks three-phase commit is found, and reported as expected.

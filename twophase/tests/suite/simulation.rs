@@ -1,13 +1,14 @@
 //! Simulation of two-phase commit, under every fault that the simulator can inject.
 
 use consensus_core::sim::suite::common::seeds_keep_every_guarantee;
+use consensus_core::sim::suite::scaled;
 use twophase::TwoPhase;
 
 /// TP-28: safety under faults, then progress of the healed core, then money and outcomes that add up: every
 /// seed.
 #[test]
-fn tp28_three_hundred_seeds_keep_every_guarantee() {
-    seeds_keep_every_guarantee::<TwoPhase>(0..300);
+fn tp28_random_seeds_keep_every_guarantee() {
+    seeds_keep_every_guarantee::<TwoPhase>(0..scaled(300));
 }
 
 #[cfg(feature = "faults")]

@@ -1,6 +1,7 @@
 //! `sim --whole-node` for every kind of node.
 
 use super::{text, xtask};
+use consensus_core::sim::suite::scaled;
 use serde_json::Value;
 
 /// The runs of a command that finds no violation.
@@ -27,7 +28,7 @@ fn every_kind_of_node_passes_and_replays_in_another_process() {
         ("--algorithm twophase,threephase", "exactly_once"),
         ("--algorithm twophase --shards 3", "strict_serializability"),
     ] {
-        let flags = format!("{flags} --seeds 6");
+        let flags = format!("{flags} --seeds {}", scaled(6));
         for (first_run, second_run) in passing_runs(&flags).iter().zip(passing_runs(&flags)) {
             assert!(first_run["checks"][property].as_u64() > Some(0), "{first_run}");
             let digest = &first_run["whole_node"]["digest"];
@@ -42,7 +43,7 @@ fn every_kind_of_node_passes_and_replays_in_another_process() {
 /// Regression: shards repeated their checkpoints, and followers kept the obsolete ones.
 #[test]
 fn shards_that_outgrow_their_volumes_keep_room() {
-    for seed in [762_008, 762_039, 763_006] {
+    for seed in [762_008, 762_039, 763_006].into_iter().take(scaled(3) as usize) {
         let runs = passing_runs_with_operations(
             50,
             &format!(

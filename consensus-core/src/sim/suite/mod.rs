@@ -16,6 +16,19 @@ pub mod register;
 pub mod replicated_log;
 pub mod snapshots;
 
+/// Scales a number of seeds, or a total that those seeds must reach, by the environment variable
+/// `TEST_SEED_PERCENT`. Without the variable, returns `full_count`.
+#[doc(hidden)]
+#[must_use]
+pub fn scaled(full_count: u64) -> u64 {
+    let Ok(text) = std::env::var("TEST_SEED_PERCENT") else {
+        return full_count;
+    };
+    let percent: std::num::NonZeroU64 =
+        text.parse().expect("TEST_SEED_PERCENT must be a whole number above 0");
+    (full_count * percent.get()).div_ceil(100)
+}
+
 /// Defines one test for each listed function of a module of [`suite`](crate::sim::suite). A
 /// function with a second type parameter is listed as `name::<Type>(…)`.
 ///

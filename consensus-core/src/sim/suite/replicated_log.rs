@@ -209,7 +209,7 @@ pub fn quiescent_groups_keep_every_guarantee_under_faults<A: LogProtocol>(
 ) {
     // How often leaders have woken, and how often they have quiesced.
     let wake_and_quiesce_counts = Rc::new([Cell::new(0_u64), Cell::new(0)]);
-    check_and_sum((0..400_u64).map(|seed| {
+    check_and_sum((0..super::scaled(400)).map(|seed| {
         let enable_quiescence: fn(&mut A) = match seed % 3 {
             0 => |node| node.may_rest(0),
             1 => |node| node.may_rest(1),
@@ -233,7 +233,7 @@ pub fn quiescent_groups_keep_every_guarantee_under_faults<A: LogProtocol>(
         simulate(seed, options.with_adjustment(adjust).with_quiescence(enable_quiescence)).outcome
     }));
     assert!(
-        wake_and_quiesce_counts.iter().all(|count| count.get() > 1_000),
+        wake_and_quiesce_counts.iter().all(|count| count.get() > super::scaled(1_000)),
         "{wake_and_quiesce_counts:?}"
     );
 }

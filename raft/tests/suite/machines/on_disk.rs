@@ -2,6 +2,7 @@
 
 use super::*;
 use consensus_core::sim::may_crash;
+use consensus_core::sim::suite::scaled;
 use std::{cell::RefCell, rc::Rc};
 
 /// A node's disk: the state, its applied index, and the newest results.
@@ -168,10 +169,10 @@ impl StateMachine for OnDiskStore {
 
 #[test]
 fn a_state_on_disk_has_each_command_applied_once() {
-    let totals = OnDiskStore::machine_test(None).hold::<Raft>(0..500);
+    let totals = OnDiskStore::machine_test(None).hold::<Raft>(0..scaled(500));
     println!("{} events, {:?}, {:?}", totals.events, totals.snapshots, totals.checks);
-    assert!(totals.checks["replicas have the same state"] > 50_000);
-    assert!(totals.checks[CRASH_CHECK_NAME] > 10);
+    assert!(totals.checks["replicas have the same state"] > scaled(50_000));
+    assert!(totals.checks[CRASH_CHECK_NAME] > scaled(10));
 }
 
 #[test]

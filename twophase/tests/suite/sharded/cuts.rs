@@ -133,8 +133,8 @@ fn run_seed(seed: u64, adjust_options: &dyn Fn(&mut ShardOptions)) -> sim::Outco
 
 #[test]
 fn a_scan_finds_the_keys_of_one_moment_under_all_faults() {
-    let seeds = Some(seeds()).filter(|requested| *requested != super::SEEDS);
-    let (seeds, mut totals) = (seeds.unwrap_or(0..30), sim::Outcome::default());
+    let seeds = seeds(30);
+    let mut totals = sim::Outcome::default();
     for seed in seeds.clone() {
         let outcome = run_seed(seed, &|_| {});
         assert_eq!(outcome.violation, None, "seed {seed}: {}", outcome.drawn);

@@ -22,7 +22,7 @@ use consensus_core::{
         Options, Sharded,
         store::{Operation, Outcome, Step},
     },
-    sim::{self, Keep, ListAppend, Settings, run_with},
+    sim::{self, Keep, ListAppend, Settings, run_with, suite::scaled},
 };
 use raft::Raft;
 use std::{collections::BTreeSet, ops::Range, time::Duration};
@@ -36,15 +36,14 @@ fn run_seed(seed: u64, adjust_options: &dyn Fn(&mut ShardOptions)) -> sim::Outco
     run_with::<Shards>(seed, &Settings::default(), adjust_options, Some(workload))
 }
 
-/// The default seeds. `SHARDED_SEEDS` overrides them, for example with `3000` or `518..519`.
-const SEEDS: Range<u64> = 0..100;
 /// Regression seeds in which a machine waited forever, because it queried only the shard's previous
 /// host.
 const REGRESSION_SEEDS: [u64; 4] = [1093, 1233, 2586, 2916];
 
-fn seeds() -> Range<u64> {
+/// `SHARDED_SEEDS` chooses other seeds, for example with `3000` or `518..519`.
+fn seeds(default_count: u64) -> Range<u64> {
     let Ok(seed_range_text) = std::env::var("SHARDED_SEEDS") else {
-        return SEEDS;
+        return 0..default_count;
     };
     let (first, end) = seed_range_text.split_once("..").unwrap_or(("0", &seed_range_text));
     let parse_seed = |text: &str| text.parse().expect("a number");
@@ -56,7 +55,7 @@ fn seeds() -> Range<u64> {
 #[test]
 fn every_seed_is_strictly_serializable() {
     let mut totals = sim::Outcome::default();
-    for seed in seeds().chain(REGRESSION_SEEDS) {
+    for seed in seeds(scaled(100)).chain(REGRESSION_SEEDS) {
         let outcome = run_seed(seed, &|_| {});
         let violation = &outcome.violation;
         assert!(violation.is_none(), "seed {seed}: {violation:?}\n{}", outcome.drawn);
@@ -68,7 +67,7 @@ fn every_seed_is_strictly_serializable() {
     );
     // A few named seeds need not have every fault.
     let expected_faults = [FaultKind::Kill, FaultKind::Isolate, FaultKind::Powerloss];
-    for kind in expected_faults.into_iter().filter(|_| seeds().count() >= 100) {
+    for kind in expected_faults.into_iter().filter(|_| seeds(scaled(100)).count() >= 25) {
         assert!(totals.faults.contains_key(&kind), "{kind} was never injected");
     }
 }
@@ -100,7 +99,7 @@ fn machines_may_be_readmitted_under_faults() {
         }
     };
     // Each takes as long as several others.
-    let seeds = Some(seeds()).filter(|requested| *requested != SEEDS).unwrap_or(0..20);
+    let seeds = seeds(scaled(20));
     sim::simulate_seeds(seeds, options);
     // Regression test: a machine restored a snapshot that listed an earlier disk of its leader, and
     // rejected that leader from then on.

@@ -16,6 +16,7 @@ use consensus_core::{
         RunOptions,
         measure::{Idle, Laboratory},
         simulate,
+        suite::scaled,
     },
 };
 use std::{collections::BTreeSet, time::Duration};
@@ -49,7 +50,7 @@ fn idle_shards_cost_next_to_nothing() {
 
 #[test]
 fn quiescent_shards_are_strictly_serializable() {
-    for seed in 0..60 {
+    for seed in 0..scaled(60) {
         let configure_machine: fn(&mut Shards) = match seed % 2 {
             0 => |machine| machine.may_rest(0),
             _ => |machine| machine.may_rest(2),
