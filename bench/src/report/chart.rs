@@ -442,7 +442,7 @@ where
             .margin_top(10 + top_margin)
             .margin_right(30)
             .x_label_area_size(30 + bottom_margin)
-            .y_label_area_size(70)
+            .y_label_area_size(76)
             .build_cartesian_2d(x, y)
             .ok()?;
         chart

@@ -231,7 +231,7 @@ mod tests {
                 "--algorithm threephase:mode=quorum,raft,raft:reads=lease,paxos:thrifty=on ",
             ),
             ("contention --timeout 8s", " --timeout=8000ms "),
-            ("size --duration-factor 2", " --duration 1.5 "),
+            ("size --duration-factor 2", " --duration 3 "),
             ("regions", "--nodes-at=canada,ireland,california,"),
             (
                 "regions --nodes-at singapore,ireland,ireland",

@@ -56,7 +56,7 @@ const FAST_THREEPHASE: &str = "threephase:bound=40ms+mode=quorum+votes=150ms";
 /// Clients in each region.
 const CLIENTS_PER_SITE: usize = 4;
 /// The shares of site-local keys, in percent.
-const LOCAL_KEY_PERCENTS: [u32; 4] = [50, 80, 90, 100];
+const LOCAL_KEY_PERCENTS: [u32; 3] = [80, 90, 100];
 /// Enough that clients rarely collide, and few enough that the warm-up writes nearly all.
 const KEYS_PER_CLIENT: usize = 15;
 /// Sticky Paxos is in its steady state once every key has been written.
@@ -190,8 +190,8 @@ pub(super) const QUESTIONS: [Question; 9] = [
         flags: "",
         detail_flags: "--nodes 3,5,7",
         warmup_s: 0.5,
-        duration_s: 0.75,
-        repeat: 2,
+        duration_s: 1.5,
+        repeat: 1,
     },
 ];
 
