@@ -112,7 +112,10 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         };
         if to == Some(self.config.node) {
             let reachability = self.reachability.entry(from).or_default();
-            if from != sender_machine {
+            // A shard whose node has not started is silent although its links work.
+            let is_starting = !matches!(*message, Message::Answer { .. })
+                && !self.hosted_incarnations.contains_key(&shard);
+            if from != sender_machine && !is_starting {
                 reachability.on_relayed_message(now, sender_machine, receives_no_direct_messages);
             }
             self.handle_message(now, from, *message, effects);

@@ -98,6 +98,8 @@ struct PendingCall {
     /// Whether a request for this transaction has timed out, so that it may have committed.
     may_have_committed: bool,
     conflict_count: u32,
+    /// The silent shard for which the next attempt waits.
+    held_for: Option<NodeId>,
     /// When the call is next retried or timed out.
     deadline: Time,
 }
@@ -130,6 +132,11 @@ pub(super) struct Gateway {
 pub(super) struct GatewayOutput<'a> {
     pub(super) requests: &'a mut Vec<Request>,
     pub(super) responses: &'a mut Vec<(CallId, Answer)>,
+}
+
+/// The shard of the first step coordinates, so every retry reaches the log that holds the decision.
+fn coordinator_of(steps: &[Step], shard_count: u16) -> NodeId {
+    shard_of(steps.first().map_or(&[], |step| step.key()), shard_count)
 }
 
 impl Read {
@@ -253,6 +260,7 @@ impl Gateway {
             latest_send_first_id: 0,
             may_have_committed: false,
             conflict_count: 0,
+            held_for: None,
             deadline: now,
         };
         self.pending_calls.insert(call_number, pending_call);
@@ -325,7 +333,9 @@ impl Gateway {
     /// Starts a new attempt.
     fn start_attempt(&mut self, now: Time, call_number: u64, out: &mut GatewayOutput<'_>) {
         self.end_attempt(call_number);
-        self.send_requests(now, call_number, out);
+        if !self.hold_if_silent(now, call_number, out) {
+            self.send_requests(now, call_number, out);
+        }
     }
 
     /// Sends a request to every shard that has not replied in this attempt. Replies to the
@@ -340,9 +350,7 @@ impl Gateway {
         let waited_nanos = now.as_nanos().saturating_sub(call.started_at.as_nanos());
         let age = YOUNGEST_TIMESTAMP.saturating_sub(waited_nanos / 1_000);
         let transact_request = |client, sequence, steps: Vec<Step>| {
-            // The shard of the first step coordinates, so every retry reaches the log that holds
-            // the decision.
-            let shard = shard_of(steps.first().map_or(&[], |step| step.key()), self.shard_count);
+            let shard = coordinator_of(&steps, self.shard_count);
             let request = ShardRequest::Transact {
                 origin: self.origin,
                 call: call_number,
@@ -438,6 +446,10 @@ impl Gateway {
             return;
         };
         let shard = call.outstanding_requests.remove(&request_id).unwrap_or_default();
+        self.on_shard_heard(now, shard);
+        let Some(call) = self.pending_calls.get_mut(&call_number) else {
+            return;
+        };
         let is_from_latest_send = request_id >= call.latest_send_first_id;
         let reply = match body.map(Reply::decode) {
             Some(Ok(reply)) => reply,

@@ -319,8 +319,8 @@ impl<K: Sequential> FromIterator<K> for SequenceSet<K> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use alloc::collections::BTreeMap;
     use crate::{Boot, NodeId, contract::atomic_commit::Transaction};
+    use alloc::collections::BTreeMap;
 
     /// Keys that cross pages, and reach the limits of each field.
     fn key(number: u64) -> Transaction {

@@ -4,7 +4,9 @@
 //! replies with the requests on which it is still working. Any other earlier request that has no
 //! reply by then has been lost, or its reply has. All calls share the probes of a shard.
 
-use super::{Gateway, GatewayOutput, PendingCall, RESEND_TIMEOUT, Reply, ShardRequest};
+use super::{
+    Gateway, GatewayOutput, PendingCall, RESEND_TIMEOUT, Reply, ShardRequest, Task, coordinator_of,
+};
 use crate::{NodeId, Time, Wire as _, kv::encode, sharded::Request};
 use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
@@ -15,6 +17,8 @@ pub(super) struct Probes {
     /// The ID and the send time of each unanswered probe, oldest first.
     unanswered: VecDeque<(u64, Time)>,
     last_sent_at: Option<Time>,
+    /// When the first probe after the shard's latest reply was sent.
+    silent_since: Option<Time>,
 }
 
 impl PendingCall {
@@ -36,20 +40,64 @@ impl Gateway {
         let Some(call) = self.pending_calls.get(&call_number) else {
             return;
         };
-        for &shard in call.outstanding_requests.values() {
-            let probes = self.probes.entry(shard).or_default();
-            if probes.last_sent_at.is_some_and(|sent_at| now.since(sent_at) < RESEND_TIMEOUT) {
-                continue;
-            }
-            // The calls that preceded an older probe have timed out.
-            probes.unanswered.retain(|(_, sent_at)| now.since(*sent_at) < self.limits.timeout);
-            self.last_id += 1;
-            probes.unanswered.push_back((self.last_id, now));
-            probes.last_sent_at = Some(now);
-            let body = encode(&ShardRequest::Read { keys: Vec::new() });
-            out.requests.push(Request::Ask { shard, id: self.last_id, body });
+        let shards: Vec<NodeId> = call.outstanding_requests.values().copied().collect();
+        for shard in shards {
+            self.probe(now, shard, out);
         }
         self.schedule(call_number, now + RESEND_TIMEOUT);
+    }
+
+    fn probe(&mut self, now: Time, shard: NodeId, out: &mut GatewayOutput<'_>) {
+        let probes = self.probes.entry(shard).or_default();
+        if probes.last_sent_at.is_some_and(|sent_at| now.since(sent_at) < RESEND_TIMEOUT) {
+            return;
+        }
+        // The calls that preceded an older probe have timed out.
+        probes.unanswered.retain(|(_, sent_at)| now.since(*sent_at) < self.limits.timeout);
+        self.last_id += 1;
+        probes.unanswered.push_back((self.last_id, now));
+        probes.last_sent_at = Some(now);
+        probes.silent_since.get_or_insert(now);
+        let body = encode(&ShardRequest::Read { keys: Vec::new() });
+        out.requests.push(Request::Ask { shard, id: self.last_id, body });
+    }
+
+    /// Holds a transaction back if a probe of its coordinator is overdue, and returns whether it did.
+    ///
+    /// Such a shard is behind a long queue or is changing its leader. The payload would be relayed
+    /// through every replica, ahead of the log entries that the new leader needs in order to start.
+    pub(super) fn hold_if_silent(
+        &mut self,
+        now: Time,
+        call_number: u64,
+        out: &mut GatewayOutput<'_>,
+    ) -> bool {
+        let Some(PendingCall { task: Task::Transact { steps, .. }, held_for, .. }) =
+            self.pending_calls.get_mut(&call_number)
+        else {
+            return false;
+        };
+        let shard = coordinator_of(steps, self.shard_count);
+        let silent_since = self.probes.get(&shard).and_then(|probes| probes.silent_since);
+        let is_silent = silent_since.is_some_and(|since| now.since(since) >= RESEND_TIMEOUT);
+        *held_for = is_silent.then_some(shard);
+        if is_silent {
+            self.probe(now, shard, out);
+            self.schedule(call_number, now + RESEND_TIMEOUT);
+        }
+        is_silent
+    }
+
+    /// Ends the silence of `shard`, and wakes the transactions that were held back.
+    pub(super) fn on_shard_heard(&mut self, now: Time, shard: NodeId) {
+        if self.probes.get_mut(&shard).and_then(|probes| probes.silent_since.take()).is_none() {
+            return;
+        }
+        let held_calls = self.pending_calls.iter().filter(|(_, call)| call.held_for == Some(shard));
+        let call_numbers: Vec<u64> = held_calls.map(|(call_number, _)| *call_number).collect();
+        for call_number in call_numbers {
+            self.schedule(call_number, now);
+        }
     }
 
     /// If `probe_id` belongs to a probe, resends the requests that its reply shows to be lost.
@@ -90,6 +138,7 @@ impl Gateway {
         is_lost: impl Fn(u64) -> bool,
         out: &mut GatewayOutput<'_>,
     ) {
+        self.on_shard_heard(now, shard);
         let call_numbers: Vec<u64> = self
             .pending_calls
             .iter()

@@ -98,6 +98,23 @@ fn answer_probes(gateway: &mut Gateway, reply: &Reply, out: &mut GatewayOutput<'
 }
 
 #[test]
+fn a_transaction_waits_at_the_gateway_while_its_shard_is_silent() {
+    let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
+    let (mut requests, mut responses) = (Vec::new(), Vec::new());
+    let mut out = GatewayOutput { requests: &mut requests, responses: &mut responses };
+    gateway.call(Time::ZERO, large_write_call(ClientId(1)), &mut out);
+    gateway.wake(Time::ZERO + RESEND_TIMEOUT, &mut out);
+    gateway.abandon(CallId(1));
+    out.requests.clear();
+
+    gateway.call(Time::ZERO + 2 * RESEND_TIMEOUT, large_write_call(ClientId(2)), &mut out);
+    assert!(matches!(shard_requests(out.requests)[..], [(_, ShardRequest::Read { .. })]));
+    let now = answer_probes(&mut gateway, &Reply::working(Vec::new()), &mut out);
+    gateway.wake(now, &mut out);
+    assert!(matches!(shard_requests(out.requests)[..], [(_, ShardRequest::Transact { .. })]));
+}
+
+#[test]
 fn a_request_is_resent_only_if_its_shard_lacks_it() {
     let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
