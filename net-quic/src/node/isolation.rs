@@ -35,10 +35,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a read stays open while only reads have a quorum. A read that finds an unfinished write
 /// has to complete it, and would wait until writes have a quorum again.
 const READ_ONLY_WAIT_MAX: Duration = Duration::from_secs(5);
-/// The silence that an open write to a register waits out: the longest round trip to which timeouts
-/// adapt. Until then a jump in latency looks like a cut link. Other calls end sooner, because their
-/// clients can repeat them.
-const REGISTER_WRITE_SILENCE_MIN: Duration = Duration::from_secs(2);
 
 /// Selects the quorum that a call needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -54,8 +50,6 @@ pub(super) struct Quorums {
     /// Whether calls are key-value operations. Any other call counts as a write.
     is_key_value: bool,
     peers: Vec<NodeId>,
-    /// The shortest silence that ends an open write.
-    write_silence_min: Duration,
 }
 
 impl Quorums {
@@ -81,17 +75,7 @@ impl Quorums {
         } else {
             writes.clone()
         };
-        let write_silence_min = match A::CONTRACT {
-            Contract::Register => REGISTER_WRITE_SILENCE_MIN,
-            Contract::AtomicCommit | Contract::ReplicatedLog => Duration::ZERO,
-        };
-        Self {
-            reads,
-            writes,
-            is_key_value,
-            peers: members.others(node).collect(),
-            write_silence_min,
-        }
+        Self { reads, writes, is_key_value, peers: members.others(node).collect() }
     }
 }
 
@@ -129,8 +113,8 @@ impl Acknowledgements {
         }
     }
 
-    fn is_silent(&self, connection: &Connection, silence_min: Duration) -> bool {
-        PROBE_INTERVAL * self.overdue_check_count > silence_limit(connection.rtt()).max(silence_min)
+    fn is_silent(&self, connection: &Connection) -> bool {
+        PROBE_INTERVAL * self.overdue_check_count > silence_limit(connection.rtt())
             && !self.has_advanced_to(&Self::of(connection))
     }
 }
@@ -222,26 +206,21 @@ impl IsolationDetector {
     }
 
     pub(super) fn lacks_quorum(&self, kind: CallKind) -> bool {
-        self.lacks_quorum_after(kind, Duration::ZERO)
-    }
-
-    /// A connected peer counts as reachable for at least `silence_min`.
-    fn lacks_quorum_after(&self, kind: CallKind, silence_min: Duration) -> bool {
         let dependencies = match kind {
             CallKind::Read => &self.quorums.reads,
             CallKind::Write => &self.quorums.writes,
         };
-        let is_reachable = |peer| peer == self.node || self.is_reachable(peer, silence_min);
+        let is_reachable = |peer| peer == self.node || self.is_reachable(peer);
         // Shards that have leaders can serve: they may have one replica each, or other members by now.
         !dependencies.iter().all(|dependency| dependency.check(is_reachable).is_ok())
             && self.watch.status().leader.is_none()
     }
 
-    fn is_reachable(&self, peer: NodeId, silence_min: Duration) -> bool {
+    fn is_reachable(&self, peer: NodeId) -> bool {
         match self.acknowledgements().get(&peer) {
             Some(acknowledgements) if acknowledgements.overdue_check_count > 0 => {
                 (self.connection_to)(peer)
-                    .is_some_and(|connection| !acknowledgements.is_silent(&connection, silence_min))
+                    .is_some_and(|connection| !acknowledgements.is_silent(&connection))
             }
             // The usual case does not lock the connection.
             _ => (self.is_connected)(peer),
@@ -269,13 +248,7 @@ impl IsolationDetector {
                 return response;
             }
             check_count += 1;
-            let silence_min = match kind {
-                CallKind::Read => Duration::ZERO,
-                CallKind::Write => self.quorums.write_silence_min,
-            };
-            if self.lacks_quorum_after(kind, silence_min)
-                || PROBE_INTERVAL * check_count >= READ_ONLY_WAIT_MAX
-            {
+            if self.lacks_quorum(kind) || PROBE_INTERVAL * check_count >= READ_ONLY_WAIT_MAX {
                 return match kind {
                     CallKind::Read => Answer::Refused(Refusal::NotLeader(None)),
                     CallKind::Write => Answer::Unknown,

@@ -83,7 +83,7 @@ fn a_leader_that_is_cut_off_ends_its_calls() {
 
 #[test]
 fn a_paxos_node_that_is_cut_off_ends_its_calls() {
-    a_node_that_is_cut_off_ends_its_calls::<Paxos>(&put("key"), Duration::from_secs(3));
+    a_node_that_is_cut_off_ends_its_calls::<Paxos>(&put("key"), Duration::from_secs(2));
 }
 
 #[test]

@@ -181,29 +181,6 @@ fn shards_serve_soon_after_a_spike_in_latency() {
     serves_soon_after_a_spike_in_latency::<OverShards>();
 }
 
-#[test]
-fn a_jump_in_latency_leaves_no_paxos_write_unknown() {
-    Simulation::new(1).check(async |world| {
-        set_delay(&world, 10);
-        let client = start::<Paxos>(&world).await;
-        let write = async |key| {
-            let put = Workload::Puts.write(key, &Bytes::new());
-            let response =
-                client.call_at(NodeId(1), ClientId(1), Sequence(key), put, TIMEOUT).await;
-            assert!(matches!(response, Ok(Answer::Done(_))), "write {key}: {response:?}");
-        };
-        for key in 1..=10 {
-            write(key).await;
-        }
-        // The request is on its way by then, but the node has sent nothing for it yet.
-        let jump = async {
-            sleep(Duration::from_millis(5)).await;
-            set_delay(&world, 900);
-        };
-        tokio::join!(write(11), jump);
-    });
-}
-
 /// Six Raft groups with four clients each, which share the connections of three hosts.
 fn writes_of_groups(seed: u64, loss: Rate) -> u64 {
     Simulation::new(seed).check(async move |world| {
