@@ -259,8 +259,8 @@ mod tests {
 
     #[test]
     fn only_a_search_for_the_peak_may_lack_a_load() {
-        let report: Report =
-            serde_json::from_str(include_str!("../../bench/testdata/report.json")).unwrap();
+        let report: Report = serde_json::from_str(include_str!("../../bench/testdata/report.json"))
+            .expect("a report");
         let mut other = report.clone();
         other.runs[0].clients /= 2;
         assert_eq!(without_unsearched_loads(&report, &other).runs.len(), report.runs.len());
@@ -271,7 +271,7 @@ mod tests {
     #[test]
     fn studies_are_compared_section_by_section() {
         use bench::report::study::{Experiment, Study};
-        let directory = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().expect("a directory");
         let sample = include_str!("../../bench/testdata/report.json");
         for (name, sections) in [
             ("old", &[("latency", 100.0), ("size", 900.0)][..]),
@@ -282,13 +282,14 @@ mod tests {
         ] {
             let mut experiments = Vec::new();
             for (section, throughput_ops) in sections {
-                let mut report: Report = serde_json::from_str(sample).unwrap();
+                let mut report: Report = serde_json::from_str(sample).expect("a report");
                 report.runs[0].throughput_ops = *throughput_ops;
                 experiments.push(Experiment::new(section, "", "", report));
             }
             let path = directory.path().join(name);
-            fs::create_dir(&path).unwrap();
-            fs::write(path.join("study.json"), Study::new("", &experiments).to_json()).unwrap();
+            fs::create_dir(&path).expect("it is writable");
+            fs::write(path.join("study.json"), Study::new("", &experiments).to_json())
+                .expect("it is writable");
         }
         for (second, status) in [
             ("same/study.json", Some(DONE)),

@@ -533,6 +533,6 @@ mod tests {
         assert!(!run.verdict.reasons.concat().contains("--clients"));
         run.service_us.mean = 5_000.0;
         let counts = Counts { timeouts: 1_000, ..Counts::default() };
-        assert!(expired_in_queue_warning(&run, &counts).unwrap().contains("--clients"));
+        assert!(expired_in_queue_warning(&run, &counts).expect("a warning").contains("--clients"));
     }
 }

@@ -263,8 +263,8 @@ mod tests {
             "--regions aws5 --hosts 127.0.0.1,127.0.0.2",
         ] {
             let sections = planned_batches(line);
-            let warning = unused_regions_warning(&parse(line), &sections).unwrap();
-            let (_, names) = warning.split_once(" to ").unwrap();
+            let warning = unused_regions_warning(&parse(line), &sections).expect("a warning");
+            let (_, names) = warning.split_once(" to ").expect("it names sections");
             for Section { question, batch, .. } in sections {
                 let has_regions =
                     batch.command.lines().all(|command| command.contains("--regions"));

@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn each_cell_takes_one_short_run() {
-        let batches = plan(7, Catalogue::of::<Shipped>()).unwrap();
+        let batches = plan(7, Catalogue::of::<Shipped>()).expect("valid loads");
         assert_eq!(batches.each_ref().map(Batch::run_count), [5, 5, 8]);
         assert!(batches.iter().map(Batch::load_time).sum::<Duration>() < Duration::from_secs(35));
     }

@@ -332,7 +332,8 @@ mod tests {
 
     #[test]
     fn all_disks_are_slowed_by_one_fault() {
-        let schedule = schedule(&["slowdisk:majority", "slowdisk:allx10ms@1s"]).unwrap();
+        let schedule =
+            schedule(&["slowdisk:majority", "slowdisk:allx10ms@1s"]).expect("valid faults");
         let targets: Vec<_> = schedule.reports().into_iter().map(|fault| fault.target).collect();
         assert_eq!(targets, ["majority", "all"]);
         assert_eq!(schedule.flag(1), "--fault 'slowdisk:all×10ms@1s'");

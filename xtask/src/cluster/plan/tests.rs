@@ -217,7 +217,8 @@ fn contradictions_are_rejected_before_anything_runs() {
 fn baselines_can_be_skipped() {
     for (line, run_count) in [("", 2), ("--no-baselines", 1)] {
         let baselines = [("echo", Durability::Memory)];
-        let plans = build_plans(&parse_flags(line), &["raft"], &baselines, &[], 7).unwrap();
+        let plans =
+            build_plans(&parse_flags(line), &["raft"], &baselines, &[], 7).expect("valid flags");
         assert_eq!(plans.len(), run_count);
     }
 }
