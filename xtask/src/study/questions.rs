@@ -146,7 +146,7 @@ pub(super) const QUESTIONS: [Question; 9] = [
                clients write 1 KiB, and a round trip takes 20 ms. The slow disk (200 ms), the pause and \
                the isolation hit node 1, which leads or coordinates. When partly connected, only a node \
                that lacks the newest writes reaches a majority. Lossy links drop 5 %. Full links carry \
-               1 Mbit/s, which is a larger share of a slower algorithm's rate.",
+               2 Mbit/s, which is a larger share of a slower algorithm's rate.",
         variants: ALL_ALGORITHMS,
         flags: "--nodes 5 --clients 16 --payload 1KiB",
         detail_flags: "",
@@ -309,7 +309,9 @@ impl Question {
                 format!("{faulty} {lag} --fault isolate:1{span} --fault star:2{span}"),
             ),
             (Some("lossy links"), format!("{steady},loss=5%")),
-            (Some("full links"), format!("{steady},bandwidth=1Mbit")),
+            // At 1 Mbit/s, one write of each client takes nearly an election timeout to send, and
+            // chance decides whether Multi-Paxos keeps its leader.
+            (Some("full links"), format!("{steady},bandwidth=2Mbit")),
         ];
         conditions
             .map(|(condition, flags)| ClusterCommand { condition, ..command(specs, &flags) })
