@@ -15,6 +15,9 @@ use crate::report::{
 };
 use maud::{Markup, html};
 
+/// Jain's index if half of the clients complete all operations.
+const FAIRNESS_MIN: f64 = 0.5;
+
 const CHART_WIDTH: usize = 380;
 const HEADING_HEIGHT: usize = 52;
 const ROW_HEIGHT: usize = 42;
@@ -110,16 +113,40 @@ impl Overview {
                 *cell = Cell::without_bar(Some("needs none".to_owned()));
             }
         }
+        let mut hot_key_rates =
+            Column::with_scale("hot key, writes/s", &with_backoff, Measure::Goodput, rate_scale);
+        let has_unfair_rates = mark_unfair(&mut hot_key_rates, &with_backoff);
         let columns = vec![
             rates,
             Column::with_scale("latency, median", &idle, Measure::Write, latency_scale),
             Column::with_scale("latency, p99", &idle, Measure::WriteP99, latency_scale),
-            Column::with_scale("hot key, writes/s", &with_backoff, Measure::Goodput, rate_scale),
+            hot_key_rates,
             livelocks,
         ];
-        let text = conditions(&loaded, &with_backoff).unwrap_or_default();
+        let mut text = conditions(&loaded, &with_backoff).unwrap_or_default();
+        if has_unfair_rates {
+            text.push_str(
+                "\nUnfair: one or a few clients did most of the writes while the others waited.",
+            );
+        }
         Answer { text, rows, columns }
     }
+}
+
+/// Marks the rates that a few clients reached by keeping the key to themselves, which is faster than
+/// taking turns. Returns whether there are any.
+fn mark_unfair(rates: &mut Column, groups: &[Option<&RunGroup<'_>>]) -> bool {
+    let mut has_marks = false;
+    for (cell, group) in rates.cells.iter_mut().zip(groups) {
+        if let Some(group) = group
+            && group.livelock_count() == 0
+            && Measure::Fairness.median_of(group).is_some_and(|index| index < FAIRNESS_MIN)
+        {
+            cell.text.push_str(" (unfair)");
+            has_marks = true;
+        }
+    }
+    has_marks
 }
 
 /// For each row, the group with the most proposers that has the row's options and the fewest others.

@@ -249,14 +249,21 @@ fn the_overview_fits_a_terminal_and_survives_the_json_of_a_report() {
         experiment(Topic::Latency, [timed("paxos:sticky=on", 400), timed("paxos", 800)]),
         experiment(
             Topic::Contention { timeout_ms: 2_000 },
-            [livelock, run("paxos", |_| {}), leader],
+            [
+                livelock,
+                run("paxos", |run| run.fairness = Some(0.99)),
+                leader,
+                run("twophase", |run| run.fairness = Some(0.125)),
+            ],
         ),
     ];
     let overview = Study::new("study", &experiments).overview().unwrap();
     let rows: Vec<_> = super::rows(&overview.answer()).collect();
     assert_eq!(rows[0], ["paxos", "1 000 000", "800 µs", "0 µs", "1 000", "0 (livelock)"]);
     assert_eq!([&rows[1][5], &rows[2][5]], ["–", "needs none"]);
+    assert_eq!(rows[3][4], "1 000 (unfair)");
     let text = overview.to_text();
+    assert!(text.contains("- Unfair: "), "{text}");
     assert!(
         text.lines().count() <= 20 && text.lines().all(|line| line.chars().count() <= 100),
         "{text}"
