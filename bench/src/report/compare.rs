@@ -8,7 +8,7 @@ pub use crate::compat::compare::{Comparison, Difference};
 
 use super::{
     group::{RunGroup, differ_only_in_round_trips, groups, is_repetition},
-    labels::describe_setting,
+    labels::{describe_setting, title_with_condition},
     layout::Layout,
     model::{Report, Run},
     number::percent,
@@ -124,7 +124,7 @@ fn is_own_algorithm(group: &RunGroup<'_>) -> bool {
 }
 
 fn title(group: &RunGroup<'_>) -> String {
-    format!("{}, {}", group.first().title(), describe_setting(group.first()))
+    format!("{}, {}", title_with_condition(group.first()), describe_setting(group.first()))
 }
 
 /// The side of 1 on which a ratio certainly lies, if its interval shows that.
@@ -241,9 +241,7 @@ impl Diff {
                 .iter()
                 .any(|first_group| is_repetition(first_group.first(), second_group.first()))
             {
-                let (run, setting) = (second_group.first(), describe_setting(second_group.first()));
-                let left_out = format!("{}, {setting}: only in the second", run.title());
-                comparison.left_out.push(left_out);
+                comparison.left_out.push(format!("{}: only in the second", title(second_group)));
             }
         }
         searched::compare(first, second, THROUGHPUT.alpha(row_count), &mut comparison);

@@ -156,10 +156,16 @@ pub(super) fn render_runs(report: &Report) -> String {
     text
 }
 
-/// The cells of a run's numbers, by column name.
+/// The cells of a run's numbers and of its role in a study, by column name.
 #[inline]
 fn numbers(run: &Run) -> BTreeMap<String, String> {
     let mut cells = BTreeMap::new();
+    if let Some(condition) = &run.condition {
+        cells.insert("condition".to_owned(), escape_cell(condition.clone()));
+    }
+    if run.sustained {
+        cells.insert("sustained".to_owned(), "true".to_owned());
+    }
     if run.has_figures() && run.is_safe() {
         let fields = serde_json::to_value(run).expect("names are strings");
         for (name, value) in fields.as_object().into_iter().flatten() {

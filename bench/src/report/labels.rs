@@ -28,6 +28,14 @@ pub(super) fn rank_cell(group: &RunGroup<'_>) -> String {
     }
 }
 
+/// A run's title, plus its adverse condition in a study of resilience.
+pub(super) fn title_with_condition(run: &Run) -> String {
+    match &run.condition {
+        Some(condition) => format!("{}, {}", run.title(), printable(condition)),
+        None => run.title(),
+    }
+}
+
 /// The settings that belong to a result's name.
 pub(super) fn describe_setting(run: &Run) -> String {
     format!("{} × {}, {}", node_count(run), durability_name(run), describe_load(run))

@@ -273,3 +273,17 @@ fn the_overview_fits_a_terminal_and_survives_the_json_of_a_report() {
     assert!(report.to_text().starts_with(&text));
     assert_eq!(report.to_html().split("<details>").next().unwrap().matches("<svg").count(), 3);
 }
+
+#[test]
+fn warnings_comparisons_and_the_csv_name_the_condition() {
+    use crate::report::{compare::Diff, csv};
+    let paused = run("raft", |run| {
+        run.condition = Some("paused".into());
+        run.verdict.reasons.push("slow".into());
+    });
+    let report = experiment(Topic::Resilience, [paused, sustained("paxos", 8, 1e3)]).report;
+    assert_eq!(super::warnings(&report.runs), ["warning: slow (raft, paused)"]);
+    assert!(Diff::between(&report, &report).render().contains("raft, paused, 3 × "));
+    let table = csv::render_runs(&report);
+    assert!(table.contains(",paused,") && table.contains(",sustained"), "{table}");
+}

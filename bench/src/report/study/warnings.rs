@@ -1,6 +1,6 @@
 //! The warnings of many runs in a few lines.
 
-use crate::report::{model::Run, number::count_with_noun};
+use crate::report::{labels::title_with_condition, model::Run, number::count_with_noun};
 
 /// One line for each kind of warning, with its first occurrence as the example. Tables mark a
 /// livelock, so its timeouts and aborts are not repeated here.
@@ -24,10 +24,10 @@ pub(in crate::report) fn warnings<'a>(runs: impl IntoIterator<Item = &'a Run>) -
         let (run, reason) = occurrences[0];
         let scope = match occurrences.len() {
             count if count == runs.len() => String::new(),
-            1 => format!(" ({})", run.title()),
+            1 => format!(" ({})", title_with_condition(run)),
             count => format!(
                 " ({} and {})",
-                run.title(),
+                title_with_condition(run),
                 count_with_noun((count - 1) as f64, "other run")
             ),
         };
