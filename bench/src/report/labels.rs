@@ -123,7 +123,7 @@ pub(super) fn describe_load(run: &Run) -> String {
 /// Describes the concurrency or rate.
 pub(super) fn describe_concurrency(run: &Run) -> String {
     let concurrency = match run.rate {
-        None => format!("{} clients", run.clients),
+        None => format!("{} clients closed", run.clients),
         Some(rate) => format!("{} /s open, {} clients", format_thousands(rate), run.clients),
     };
     match conditions::sites_phrase(run) {
