@@ -7,7 +7,7 @@ use std::path::PathBuf;
 /// Answers prepared questions with measurements on real nodes, and writes one page.
 ///
 /// Each study is a `cluster` command, which the page shows so that you can adapt it. Together they take
-/// about a quarter of an hour.
+/// 15 to 20 minutes.
 ///
 /// Answers and their figures go to standard output, progress and the path of the page to standard
 /// error. Exit status: 0 on success; 1 if a run failed or its check found a violation; 2 for bad
