@@ -15,3 +15,10 @@ mod planted_bugs {
         assert_eq!(options.fault, Some(multipaxos::PlantedBug::PromiseBeforeDisk));
     }
 }
+
+// Rustdoc lists no automatic traits for hidden types, so `.ci/api` cannot check these.
+#[cfg(feature = "faults")]
+const _: () = {
+    const fn is_send_and_sync<T: Send + Sync>() {}
+    is_send_and_sync::<multipaxos::PlantedBug>();
+};

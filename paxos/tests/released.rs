@@ -19,3 +19,11 @@ mod planted_bugs {
 // The crate's examples, as they were in the first release.
 #[path = "released/lightweight_transaction.rs"]
 mod lightweight_transaction;
+
+// Rustdoc lists no automatic traits for hidden types, so `.ci/api` cannot check these.
+#[cfg(feature = "faults")]
+const _: () = {
+    const fn is_send_and_sync<T: Send + Sync>() {}
+    is_send_and_sync::<paxos::PlantedBug>();
+    is_send_and_sync::<paxos::StickyBug>();
+};

@@ -21,3 +21,10 @@ mod planted_bugs {
 mod config_store;
 #[path = "released/counter.rs"]
 mod counter;
+
+// Rustdoc lists no automatic traits for hidden types, so `.ci/api` cannot check these.
+#[cfg(feature = "faults")]
+const _: () = {
+    const fn is_send_and_sync<T: Send + Sync>() {}
+    is_send_and_sync::<raft::PlantedBug>();
+};

@@ -46,3 +46,10 @@ fn a_database_is_described_by_all_of_its_settings() {
 #[cfg(feature = "postgres")]
 #[path = "released/postgres_transfer/main.rs"]
 mod postgres_transfer;
+
+// Rustdoc lists no automatic traits for hidden types, so `.ci/api` cannot check these.
+#[cfg(feature = "faults")]
+const _: () = {
+    const fn is_send_and_sync<T: Send + Sync>() {}
+    is_send_and_sync::<twophase::PlantedBug>();
+};

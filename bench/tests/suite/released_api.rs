@@ -14,3 +14,17 @@ const _: () = {
     is_send::<Contended<twophase::TwoPhase>>();
     is_unwind_safe::<Replica<KeyValue>>();
 };
+
+const fn is_send_and_sync<T: Send + Sync>() {}
+
+// Rustdoc lists no automatic traits for hidden types, so `.ci/api` cannot check these.
+#[allow(deprecated)]
+const _: () = {
+    is_send_and_sync::<consensus_core::Aside<u8>>();
+    is_send_and_sync::<consensus_core::runtime::Distances>();
+    is_send_and_sync::<consensus_core::runtime::Peers<u8>>();
+    is_send_and_sync::<consensus_core::storage::wal::RecordPlace>();
+};
+
+#[cfg(feature = "faults")]
+const _: () = is_send_and_sync::<consensus_core::sharded::PlantedBug>();
