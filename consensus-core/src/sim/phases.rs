@@ -213,6 +213,9 @@ impl<'a> PhaseRunner<'a> {
         settings: &Settings,
     ) -> Result<(), Violation> {
         self.phase = Phase::Liveness;
+        // The clients' own pauses must not use up the deadline.
+        let think_time_nanos = &mut self.client_config.think_time_nanos;
+        *think_time_nanos = (*think_time_nanos).min(500 * NANOS_PER_MS);
         match self.operator {
             Some(_) => self.heal_only(core_nodes)?,
             None => self.heal(core_nodes)?,

@@ -6,7 +6,7 @@ use consensus_core::{
     fault::FaultKind,
     log::Commands,
     model::{Bounds, Exploration, State, World as Model},
-    sim::{Outcome, RunOptions, Settings, simulate, suite::scaled},
+    sim::{OperatorTasks, Outcome, RunOptions, Settings, simulate, suite::scaled},
 };
 use multipaxos::{MultiPaxos, Options, Role};
 
@@ -69,6 +69,13 @@ fn groups_that_fail_together_with_their_machines_keep_every_guarantee() {
         totals.add(&outcome);
     }
     totals.assert_busy(20, 5_000);
+}
+
+/// In this seed, the clients of one group pause for seconds between operations.
+#[test]
+fn the_pauses_of_clients_are_not_a_lack_of_progress() {
+    let options = RunOptions::default().with_groups(3).with_operator(OperatorTasks::All);
+    assert_eq!(simulate::<MultiPaxos>(9_200_195, options).outcome.violation, None);
 }
 
 /// The leader would write nothing, and so lead forever while it rejects every call.
