@@ -11,7 +11,7 @@ use net_quic::{
     backup::{Backup, BackupError, BackupOptions, BackupProgress, GroupsBackup, ShardBackup},
     explain,
 };
-use std::path::PathBuf;
+use std::{path::PathBuf, pin::pin, time::Duration};
 use tokio::{sync::mpsc, time::timeout};
 
 pub(super) enum BackupFile {
@@ -97,10 +97,14 @@ pub(super) async fn take_with_source_crash(
     }
     let (command, operator) = (BackupCommand::draw(cluster, 0), cluster.operator()?);
     let (source_tx, mut source_rx) = mpsc::unbounded_channel();
+    let (size_tx, mut size_rx) = mpsc::unbounded_channel();
     let dies_early = cluster.one_in(2);
     let on_progress = move |step: BackupProgress<'_>| match step {
         BackupProgress::Preparing(node) if dies_early => drop(source_tx.send(node)),
-        BackupProgress::Copying { node, .. } => drop(source_tx.send(node)),
+        BackupProgress::Copying { node, bytes: 0, total, .. } => {
+            let _ = source_tx.send(node);
+            let _ = size_tx.send(total);
+        }
         _ => {}
     };
     let kill_source = async {
@@ -110,9 +114,21 @@ pub(super) async fn take_with_source_crash(
         cluster.world.crash(machine).await;
         Some(machine)
     };
+    let take_backup = async {
+        let mut backup = pin!(command.run(&operator, on_progress));
+        let mut result = timeout(LIVENESS_TIMEOUT, &mut backup).await;
+        // The rate limit that this check has chosen does not count against the deadline.
+        while result.is_err()
+            && let Ok(bytes) = size_rx.try_recv()
+        {
+            let seconds = bytes / command.options.bytes_per_second.max(1);
+            tracing::info!("backup: the rate limit adds {seconds} s for {bytes} bytes");
+            result = timeout(Duration::from_secs(seconds), &mut backup).await;
+        }
+        result
+    };
     let started_at = history.now(cluster);
-    let (result, killed_machine) =
-        join(timeout(LIVENESS_TIMEOUT, command.run(&operator, on_progress)), kill_source).await;
+    let (result, killed_machine) = join(take_backup, kill_source).await;
     let timeout_violation =
         |_| violation(PROPERTY, format!("no backup in {LIVENESS_TIMEOUT:?} without its source"));
     let file = result.map_err(timeout_violation)?;
