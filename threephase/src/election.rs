@@ -349,6 +349,13 @@ impl ThreePhase {
         effects: &mut Effects<Self>,
     ) {
         let participation = self.participant.transactions.get_mut(&transaction);
+        // The coordinator may know the outcome even if it is not a participant.
+        let election = participation.as_ref().and_then(|p| p.election.as_ref());
+        let silent_coordinator = Some(&transaction.coordinator)
+            .filter(|node| election.is_some_and(|e| !e.reports.contains_key(node)));
+        for node in waiting_for.iter().chain(silent_coordinator) {
+            self.participant.blocked_by.entry(*node).or_default().insert(transaction);
+        }
         // A read-only resource is not blocked.
         let awaits_outcome = participation.is_none_or(|participation| {
             participation.election = None;

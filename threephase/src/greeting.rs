@@ -19,6 +19,7 @@ impl ThreePhase {
             self.resume_awaiting_boots(effects);
             self.reset_election_backoff(node, effects);
         }
+        self.retry_blocked_elections(node, effects);
     }
 
     /// Records that the incarnation of `node` is at least `boot`.

@@ -14,6 +14,7 @@ use consensus_core::{
     Boot, Early, Effects, Lsn, NodeId,
     contract::atomic_commit::{Event, Kept, Outcome, Transaction, Vote},
 };
+use core::time::Duration;
 
 // First phase.
 impl ThreePhase {
@@ -31,6 +32,7 @@ impl ThreePhase {
             if self.unreachable.contains(node) {
                 self.reset_election_backoff(*node, effects);
             }
+            self.retry_blocked_elections(*node, effects);
         }
         if let Some(participation) = self.participant.transactions.get(&transaction) {
             return match participation.outcome() {
@@ -302,6 +304,9 @@ impl ThreePhase {
             (participation.is_in_doubt(), core::mem::take(&mut participation.redo));
         let inquiries = core::mem::take(&mut participation.inquiries);
         self.participant.in_doubt.remove(&transaction);
+        for blocked in self.participant.blocked_by.values_mut() {
+            blocked.remove(&transaction);
+        }
         participation.election = None;
         participation.timeout_count = 0;
         let commit_order = match outcome {
@@ -463,6 +468,13 @@ impl ThreePhase {
         let Some(participation) = self.participant.transactions.get(&transaction) else {
             return;
         };
+        let timeout = self.participant_timeout(participation);
+        let timeout = backoff(timeout, participation.timeout_count.saturating_sub(1));
+        effects.set_timer(Timer::Participant(transaction), timeout);
+    }
+
+    /// The participant's timeout before any backoff.
+    fn participant_timeout(&self, participation: &ParticipantTransaction) -> Duration {
         let (own_id, options) = (self.config.node(), self.config.options());
         let lower_participants =
             participation.participants.iter().filter(|(node, _)| *node < own_id);
@@ -474,9 +486,21 @@ impl ThreePhase {
             State::Committed { .. } | State::Aborted { .. } => options.bound.saturating_mul(30),
             _ => options.bound.saturating_mul(4),
         };
-        let timeout = base_timeout.saturating_add(options.bound.saturating_mul(rank));
-        let timeout = backoff(timeout, participation.timeout_count.saturating_sub(1));
-        effects.set_timer(Timer::Participant(transaction), timeout);
+        base_timeout.saturating_add(options.bound.saturating_mul(rank))
+    }
+
+    /// Shortens the pause after the elections that failed without `node`, which has been heard from.
+    /// A partition need not break a connection, so this may be the only sign that it has healed. The
+    /// wait for reports keeps its backoff, because the node may only be slow.
+    pub(crate) fn retry_blocked_elections(&mut self, node: NodeId, effects: &mut Effects<Self>) {
+        for transaction in self.participant.blocked_by.remove(&node).into_iter().flatten() {
+            let participation = self.participant.transactions.get(&transaction);
+            // After a single timeout, the backoff has not grown yet.
+            if let Some(participation) = participation.filter(|p| p.timeout_count > 1) {
+                let timeout = backoff(self.participant_timeout(participation), 0);
+                effects.set_timer(Timer::Participant(transaction), timeout);
+            }
+        }
     }
 
     /// Resets the election backoff of each in-doubt transaction that involves `node`, which is

@@ -24,6 +24,9 @@ pub(crate) struct Participant {
     /// The in-doubt subset of `transactions`. Routine work scans only this set, so its cost does not
     /// depend on the number of retained outcomes.
     pub(crate) in_doubt: SequenceSet<Transaction>,
+    /// For each node, the in-doubt transactions whose election has failed since that node was last
+    /// heard from. This only shortens timers.
+    pub(crate) blocked_by: IgnoredInEq<BTreeMap<NodeId, BTreeSet<Transaction>>>,
     /// Commits that no checkpoint covers, keyed by commit order.
     pub(crate) redo_log: SequenceMap<u64, RedoEntry>,
     /// The number of commits so far.

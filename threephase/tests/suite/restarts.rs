@@ -122,9 +122,15 @@ fn the_election_backoff_resets_when_a_peer_returns() {
         oldest_live: TRANSACTION,
     };
     let restart_hello = Message::Hello { boot: Boot(2) };
-    for (unreachable_node, from, message) in
-        [(Some(3), 3, Message::Greet {}), (Some(3), 1, next_can_commit), (None, 1, restart_hello)]
-    {
+    for (unreachable_node, from, message) in [
+        (Some(3), 3, Message::Greet {}),
+        (Some(3), 1, next_can_commit.clone()),
+        (None, 1, restart_hello),
+        // A partition that has broken no connection.
+        (None, 3, Message::Greet {}),
+        (None, 1, Message::Greet {}),
+        (None, 1, next_can_commit),
+    ] {
         let mut cluster = Cluster::new(3, &options);
         cluster.begin(1, &[2, 3]);
         cluster.deliver_to(2);
