@@ -73,7 +73,8 @@ pub struct Options {
     /// this value. For acknowledgements it doubles with each round, up to a factor of 64. Must not
     /// be zero. Default: 100 ms, well above a round trip with two disk writes.
     ///
-    /// The timer sends a small reminder. Work is resent only to a participant that lacks it.
+    /// The timer sends a small reminder. Work is resent only to a participant that lacks it. From
+    /// 1,024 unfinished transactions on, reminders and inquiries become less frequent.
     pub resend: Duration,
     /// Number of `Prepare` rounds without any response from a participant after which the
     /// transaction is aborted. The coordinator keeps waiting for participants that respond that
@@ -218,10 +219,22 @@ impl Config {
     }
 }
 
+const DOUBLINGS_MAX: u32 = 6;
+
 /// Exponential backoff: one to two times `base · 2^min(round, 6)`.
 pub(crate) fn backoff(base: Duration, round: u32) -> RangeInclusive<Duration> {
-    let min_timeout = base.saturating_mul(1 << round.min(6));
+    let min_timeout = base.saturating_mul(1 << round.min(DOUBLINGS_MAX));
     min_timeout..=min_timeout.saturating_mul(2)
+}
+
+/// Timers slow down in proportion to the number of waiting transactions, counted in these units.
+const BACKLOG_UNIT: usize = 512;
+
+/// The round at which the backoff starts while `backlog` transactions are waiting. Under overload
+/// all of them are late, and a message for each in every round would make them later still. This
+/// keeps the total rate of such messages about constant, as RTCP does (RFC 3550 §6.2).
+pub(crate) fn backlog_doublings(backlog: usize) -> u32 {
+    (backlog / BACKLOG_UNIT).checked_ilog2().unwrap_or(0).min(DOUBLINGS_MAX)
 }
 
 /// Why a configuration is invalid.

@@ -1,8 +1,7 @@
 //! Recovery: replays the log, then resumes unfinished transactions at startup.
 
 use crate::{
-    Message, Presumption, Record, Timer, TwoPhase,
-    config::backoff,
+    Message, Presumption, Record, TwoPhase,
     coordinator::{LiveTransaction, Phase, Wait},
     garbage::OldestRecord,
     participant_state::{InDoubtState, Participant, ParticipantTransaction, RedoEntry, State},
@@ -324,8 +323,7 @@ impl TwoPhase {
         let live_transactions: Vec<_> = self.coordinator.live.keys().copied().collect();
         for transaction in live_transactions {
             self.send_decision(transaction, None, effects);
-            let resend_timeout = self.config.options().resend;
-            effects.set_timer(Timer::Acknowledgements(transaction), backoff(resend_timeout, 0));
+            self.set_ack_timer(transaction, 0, effects);
         }
     }
 

@@ -3,7 +3,7 @@
 
 use crate::{
     Message, Presumption, Record, Timer, TwoPhase,
-    config::backoff,
+    config::{backlog_doublings, backoff},
     coordinator::transaction_lower_bound,
     garbage::OldestRecord,
     participant::next_commit_order,
@@ -34,7 +34,9 @@ impl TwoPhase {
         round: u32,
         effects: &mut Effects<Self>,
     ) {
-        let timeout = backoff(self.config.options().inquire, round);
+        // Any transaction may become the probe, so a backlog stretches its wait no further than that.
+        let stretch = backlog_doublings(self.participant.in_doubt.len()).min(PROBE_DOUBLINGS);
+        let timeout = backoff(self.config.options().inquire, round.max(stretch));
         effects.set_timer(Timer::Outcome(transaction), timeout);
     }
 

@@ -2,8 +2,7 @@
 
 use super::{Coordinator, LiveTransaction, Phase, Wait};
 use crate::{
-    Ballot, Config, Message, Presumption, Record, Timer, TwoPhase,
-    config::backoff,
+    Ballot, Config, Message, Presumption, Record, TwoPhase,
     garbage::OldestRecord,
     message::{BUSY_REASON, RESTARTED_REASON},
 };
@@ -99,7 +98,7 @@ impl TwoPhase {
             decided_or_begun_at: self.now,
         };
         self.coordinator.live.insert(transaction, live_transaction);
-        effects.set_timer(Timer::Votes(transaction), backoff(self.config.options().resend, 0));
+        self.set_vote_timer(transaction, 0, effects);
         self.start_prepare(transaction, effects);
     }
 

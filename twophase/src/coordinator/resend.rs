@@ -6,7 +6,11 @@
 //! without loss, work is therefore sent once, however slow the link or the resource is.
 
 use super::Phase;
-use crate::{Message, Timer, TwoPhase, config::backoff, message::NO_INCARNATION};
+use crate::{
+    Message, Timer, TwoPhase,
+    config::{backlog_doublings, backoff},
+    message::NO_INCARNATION,
+};
 use alloc::{collections::VecDeque, vec, vec::Vec};
 use bytes::Bytes;
 use consensus_core::{
@@ -69,11 +73,13 @@ pub(crate) struct Wait {
     pub(super) since: Time,
     /// The newest transaction whose work may be queued ahead of this one's latest message.
     pub(super) behind: Transaction,
+    /// The number of rounds that the vote timer spans. More than one only with a backlog.
+    round_count: u32,
 }
 
 impl Wait {
     pub(crate) const fn new(since: Time, behind: Transaction) -> Self {
-        Self { since, behind }
+        Self { since, behind, round_count: 1 }
     }
 }
 
@@ -125,7 +131,7 @@ impl TwoPhase {
             Phase::Delegated { to, .. } => (vec![*to], Default::default()),
             Phase::Decided { .. } => return,
         };
-        let Wait { since, behind } = *live_transaction.wait;
+        let Wait { since, behind, round_count } = *live_transaction.wait;
         live_transaction.wait.since = *self.now;
         let progress = &self.coordinator.progress;
         overdue.retain(|node| {
@@ -135,13 +141,13 @@ impl TwoPhase {
         // their work may take.
         let mut silent = overdue.iter().copied().filter(|node| !working.contains(node)).peekable();
         let rounds = match silent.peek() {
-            Some(_) => live_transaction.retransmission_rounds.saturating_add(1),
+            Some(_) => live_transaction.retransmission_rounds.saturating_add(round_count),
             None => 0,
         };
         live_transaction.retransmission_rounds = rounds;
         // One deadline, by the actual length of a round, which a driver may have stretched.
         let now = *self.now;
-        let report_lifetime = now.since(since).saturating_mul(options.vote_rounds);
+        let report_lifetime = (now.since(since) / round_count).saturating_mul(options.vote_rounds);
         let timed_out = silent.find(|node| {
             let extra_rounds = progress.get(node).map_or(0, |p| p.extra_rounds(options.resend));
             let alive_at = progress.get(node).and_then(|peer| peer.alive_at);
@@ -150,7 +156,6 @@ impl TwoPhase {
             rounds
                 >= options.vote_rounds.saturating_mul(deadline_count).saturating_add(extra_rounds)
         });
-        let resend = options.resend;
         let mut doublings = 0;
         match (&mut live_transaction.phase, timed_out) {
             (Phase::Greeting { .. }, Some(node)) => {
@@ -174,7 +179,24 @@ impl TwoPhase {
             }
             (Phase::Decided { .. }, _) => {}
         }
-        effects.set_timer(Timer::Votes(transaction), backoff(resend, doublings));
+        self.set_vote_timer(transaction, doublings, effects);
+    }
+
+    pub(super) fn set_vote_timer(
+        &mut self,
+        transaction: Transaction,
+        doublings: u32,
+        effects: &mut Effects<Self>,
+    ) {
+        let options = self.config.options();
+        // A backlog does not extend the deadline, and leaves time for a reminder before it.
+        let stretch_max = (options.vote_rounds / 2).checked_ilog2().unwrap_or(0);
+        let stretch = backlog_doublings(self.coordinator.live.len()).min(stretch_max);
+        if let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) {
+            live_transaction.wait.round_count = 1 << stretch;
+        }
+        effects
+            .set_timer(Timer::Votes(transaction), backoff(options.resend, doublings.max(stretch)));
     }
 
     fn remind(&mut self, transaction: Transaction, nodes: &[NodeId], effects: &mut Effects<Self>) {

@@ -2,7 +2,10 @@
 //! transaction.
 
 use super::{LiveTransaction, Phase, Wait};
-use crate::{Message, Presumption, Record, Timer, TwoPhase, config::backoff};
+use crate::{
+    Message, Presumption, Record, Timer, TwoPhase,
+    config::{backlog_doublings, backoff},
+};
 use alloc::vec;
 use consensus_core::{
     Early, Effects, NodeId,
@@ -60,8 +63,18 @@ impl TwoPhase {
         if recipients.is_empty() || !needs_acks {
             return self.forget_decided(transaction);
         }
-        let resend_timeout = self.config.options().resend;
-        effects.set_timer(Timer::Acknowledgements(transaction), backoff(resend_timeout, 0));
+        self.set_ack_timer(transaction, 0, effects);
+    }
+
+    pub(crate) fn set_ack_timer(
+        &self,
+        transaction: Transaction,
+        round: u32,
+        effects: &mut Effects<Self>,
+    ) {
+        let doublings = round.max(backlog_doublings(self.coordinator.live.len()));
+        let timeout = backoff(self.config.options().resend, doublings);
+        effects.set_timer(Timer::Acknowledgements(transaction), timeout);
     }
 
     /// Logs the decision. The presumption determines whether a record is needed and whether it is
@@ -219,7 +232,7 @@ impl TwoPhase {
         let Phase::Decided { unacknowledged, .. } = &live_transaction.phase else {
             return;
         };
-        let Wait { since, behind } = *live_transaction.wait;
+        let Wait { since, behind, .. } = *live_transaction.wait;
         live_transaction.wait.since = *self.now;
         let is_queued = |node: &NodeId| {
             self.coordinator.progress.get(node).is_some_and(|peer| {
@@ -233,8 +246,8 @@ impl TwoPhase {
             live_transaction.retransmission_rounds =
                 live_transaction.retransmission_rounds.saturating_add(1);
         }
-        let timeout = backoff(self.config.options().resend, live_transaction.retransmission_rounds);
-        effects.set_timer(Timer::Acknowledgements(transaction), timeout);
+        let round = live_transaction.retransmission_rounds;
+        self.set_ack_timer(transaction, round, effects);
         for node in overdue.iter() {
             self.send_decision(transaction, Some(node), effects);
         }

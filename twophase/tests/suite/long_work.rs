@@ -112,6 +112,35 @@ fn a_burst_commits_over_a_slow_link_without_copies() {
     }
 }
 
+/// Begins 2,560 transactions while the participants receive nothing.
+fn cluster_with_backlog() -> Cluster {
+    let mut cluster = fast_cluster();
+    // Checking them after each input would take quadratic time.
+    cluster.invariants = None;
+    cluster.cut(1, 2);
+    cluster.cut(1, 3);
+    for token in 1..=2_560 {
+        cluster.begin(token, &[2, 3]);
+    }
+    cluster.sent.clear();
+    cluster
+}
+
+#[test]
+fn a_backlog_is_reminded_less_often_and_still_times_out() {
+    let Options { resend, vote_rounds, .. } = Options::default();
+    let mut cluster = cluster_with_backlog();
+    cluster.run(resend * (vote_rounds + 4));
+    assert_eq!(outcomes(&cluster), vec![Outcome::Abort; 2_560]);
+    let reminders = cluster
+        .sent
+        .iter()
+        .filter(|(_, to, message)| *to == 2 && matches!(message, Message::Prepare { .. }));
+    // A lone transaction gets nine.
+    let reminders_each = reminders.count() / 2_560;
+    assert!((1..=3).contains(&reminders_each), "{reminders_each}");
+}
+
 #[test]
 fn work_is_not_resent_to_a_slow_resource() {
     for participants in [&[2][..], &[2, 3]] {
