@@ -120,7 +120,8 @@ impl<A: Runnable> InProcess<A> {
             _second_runtime: second_runtime,
         };
         cluster.run_clients(|handles, mut client| async move {
-            call_until_final(&handles, &mut client, A::CONTRACT, Client::body).await;
+            let body = client.body();
+            call_until_final(&handles, &mut client, A::CONTRACT, &body).await;
             client
         });
         if A::CONTRACT == Contract::ReplicatedLog {
@@ -177,10 +178,14 @@ impl<A: Runnable> InProcess<A> {
     ) -> Duration {
         self.run_clients(move |handles, mut client| async move {
             let mut completed_count = 0;
+            let mut body = Bytes::new();
             while completed_count < operations_per_client {
                 client.advance();
-                let response =
-                    call_until_final(&handles, &mut client, A::CONTRACT, encode_body).await;
+                // Only transfers differ from call to call.
+                if body.is_empty() || A::CONTRACT == Contract::AtomicCommit {
+                    body = encode_body(&client);
+                }
+                let response = call_until_final(&handles, &mut client, A::CONTRACT, &body).await;
                 match client.outcome(&response) {
                     Outcome::Done => completed_count += 1,
                     Outcome::Aborted | Outcome::Unknown if has_conflicts => {}
@@ -223,11 +228,11 @@ async fn call_until_final(
     nodes: &[Handle],
     client: &mut Client,
     contract: Contract,
-    encode_body: BodyEncoder,
+    body: &Bytes,
 ) -> Answer {
     loop {
         let node = &nodes[usize::from(client.home().0) - 1];
-        match node.call(client.id(), client.sequence(), encode_body(client)).await {
+        match node.call(client.id(), client.sequence(), body.clone()).await {
             Answer::Refused(refusal) if client.retries(refusal) => {
                 tokio::time::sleep(RETRY_DELAY).await
             }

@@ -137,6 +137,7 @@ impl Handle {
     ///   [only reads](crate::service::Service::only_reads), or [frees space](crate::StateMachine::frees_space)
     ///   while the log can still grow;
     /// - [`Refusal::ShuttingDown`] if the node is stopping.
+    #[inline]
     pub fn call(&self, client: ClientId, sequence: Sequence, body: Bytes) -> Reply {
         self.submit(client, sequence, body, None)
     }
@@ -148,6 +149,8 @@ impl Handle {
         self.submit(ClientId(0), Sequence(0), Bytes::new(), Some(Box::new(request)))
     }
 
+    // Out of line, the call and its reply are copied through the stack in pieces, which stalls.
+    #[inline(always)]
     fn submit(
         &self,
         client: ClientId,
@@ -334,6 +337,7 @@ enum ReplyState {
 impl Future for Reply {
     type Output = Answer;
 
+    #[inline]
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Answer> {
         let response = match &self.0 {
             ReplyState::Rejected(refusal) => Answer::Refused(*refusal),
@@ -352,6 +356,7 @@ impl Future for Reply {
 }
 
 impl Drop for Reply {
+    #[inline]
     fn drop(&mut self) {
         let ReplyState::Waiting(id, calls) = &self.0 else {
             return;

@@ -192,7 +192,7 @@ impl Sessions {
     /// Loads the sessions of `clients` into the CPU cache.
     pub(super) fn prefetch(&self, clients: &[ClientId]) {
         // So few sessions stay in the cache anyway.
-        const CACHED_SESSIONS_MAX: usize = 256;
+        const CACHED_SESSIONS_MAX: usize = 1024;
         if self.count() <= CACHED_SESSIONS_MAX {
             return;
         }
