@@ -1,7 +1,8 @@
 //! The search for the sustained peak throughput.
 //!
 //! Short probes add clients until the rate stops rising. Full runs then measure that load and twice
-//! its clients, and go on doubling while that gains more than [`PEAK_GAIN_MAX`].
+//! its clients, and go on doubling while that gains more than [`PEAK_GAIN_MAX`]. The last two
+//! loads are repeated only when every algorithm has found them, because a machine's speed drifts.
 
 use super::plan::Plan;
 use bench::{
@@ -40,10 +41,10 @@ impl PeakSearch {
             let runs: Vec<_> = runs.iter().filter(|run| run.variant() == variant).collect();
             next_plans.extend(self.next_of_variant(&plans, &runs, takes_snapshots(first)));
         }
-        // Full runs wait for all probes, so that the algorithms are measured in turns.
-        if next_plans.iter().any(|plan| !plan.is_sustained) {
-            next_plans.retain(|plan| !plan.is_sustained);
-        }
+        // Each stage waits for the one before, so that the algorithms are measured in turns.
+        let stage = |plan: &Plan| (plan.is_sustained, plan.repetition > 0);
+        let earliest_stage = next_plans.iter().map(stage).min();
+        next_plans.retain(|plan| Some(stage(plan)) == earliest_stage);
         next_plans.sort_by_key(|plan| plan.repetition);
         next_plans
     }
@@ -51,12 +52,13 @@ impl PeakSearch {
     fn next_of_variant(self, plans: &[&Plan], runs: &[&Run], takes_snapshots: bool) -> Vec<Plan> {
         let plans_with =
             |clients: u32| plans.iter().copied().filter(move |plan| plan.client_count == clients);
+        let can_double = |clients: u32| plans_with(2 * clients).next().is_some();
         let (full_runs, probes): (Vec<&Run>, Vec<&Run>) =
             runs.iter().copied().partition(|run| run.sustained);
         let mut best: Option<(u32, f64)> = None;
         let mut flat_probes = 0;
         // A load is a candidate only if the sweep also has twice its clients.
-        for probe in probes.iter().filter(|run| plans_with(2 * run.clients).next().is_some()) {
+        for probe in probes.iter().filter(|run| can_double(run.clients)) {
             let rate = rate_with(&probes, probe.clients).unwrap_or(0.0);
             flat_probes += 1;
             if best.is_none_or(|(_, best_rate)| is_gain(best_rate, rate)) {
@@ -73,11 +75,13 @@ impl PeakSearch {
         let Some((best_clients, best_rate)) = best else {
             return Vec::new();
         };
-        let client_counts = match full_runs.iter().map(|run| run.clients).max() {
-            None => vec![best_clients, 2 * best_clients],
+        let candidate = match full_runs.iter().map(|run| run.clients).max() {
+            None => best_clients,
             Some(most) => match rate_with(&full_runs, most / 2).zip(rate_with(&full_runs, most)) {
-                Some((rate, doubled_rate)) if is_gain(rate, doubled_rate) => vec![2 * most],
-                _ => Vec::new(),
+                Some((rate, doubled_rate)) if is_gain(rate, doubled_rate) && can_double(most) => {
+                    most
+                }
+                _ => most / 2,
             },
         };
         let full_run = |plan: &Plan| {
@@ -91,7 +95,10 @@ impl PeakSearch {
             }
             plan
         };
-        client_counts.into_iter().flat_map(plans_with).map(full_run).collect()
+        let remaining_plans = |clients: u32| {
+            plans_with(clients).skip(full_runs.iter().filter(|run| run.clients == clients).count())
+        };
+        [candidate, 2 * candidate].into_iter().flat_map(remaining_plans).map(full_run).collect()
     }
 }
 
@@ -130,11 +137,16 @@ mod tests {
     use super::*;
     use crate::{cluster::plan::build_plans, flags::ClusterFlags};
 
-    /// The clients and seconds of the full runs on a system with this rate, where zero is invalid.
-    fn full_runs(rate: impl Fn(&Plan) -> u32) -> Vec<(u32, f64)> {
-        let flags = ClusterFlags::parse_line("--clients 8,256,512,1024,2048,4096 --duration 4")
-            .expect("flags");
-        let sweep = build_plans(&flags, &["raft"], &[], &[], 7).expect("valid flags");
+    /// The runs of a search on systems with this rate, where zero is invalid.
+    fn search(
+        algorithms: &[&'static str],
+        repetitions: u32,
+        rate: impl Fn(&Plan) -> u32,
+    ) -> Vec<Run> {
+        let line =
+            format!("--clients 8,256,512,1024,2048,4096 --duration 4 --repeat {repetitions}");
+        let flags = ClusterFlags::parse_line(&line).expect("flags");
+        let sweep = build_plans(&flags, algorithms, &[], &[], 7).expect("valid flags");
         let search = PeakSearch { duration_max: Duration::from_secs(12) };
         let mut runs = Vec::new();
         while let plans @ [_, ..] = &search.next_plans(&sweep, &runs, |_| true)[..] {
@@ -150,6 +162,12 @@ mod tests {
             }
         }
         remove_superseded_probes(&mut runs);
+        runs
+    }
+
+    /// The clients and seconds of the full runs of one algorithm.
+    fn full_runs(rate: impl Fn(&Plan) -> u32) -> Vec<(u32, f64)> {
+        let runs = search(&["raft"], 1, rate);
         assert_eq!(runs.iter().filter(|run| run.clients == 512).count(), 1);
         runs.iter().filter(|run| run.sustained).map(|run| (run.clients, run.seconds)).collect()
     }
@@ -163,6 +181,16 @@ mod tests {
     fn full_runs_correct_probes_that_stopped_too_early() {
         let rate = |plan: &Plan| plan.client_count.min(if plan.is_sustained { 1024 } else { 256 });
         assert_eq!(full_runs(rate), [256, 512, 1024, 2048].map(|clients| (clients, 12.0)));
+    }
+
+    #[test]
+    fn peaks_are_repeated_in_turns_although_one_search_takes_longer() {
+        let runs = search(&["paxos", "raft"], 3, |plan| {
+            plan.client_count.min(if plan.is_sustained && plan.name == "raft" { 1024 } else { 256 })
+        });
+        let loads: Vec<_> = runs.iter().map(|run| (run.algorithm.as_str(), run.clients)).collect();
+        let turn = [("paxos", 256), ("paxos", 512), ("raft", 1024), ("raft", 2048)];
+        assert!(loads.ends_with(&turn.repeat(2)), "{loads:?}");
     }
 
     #[test]
