@@ -1,5 +1,9 @@
 //! Measures all algorithms in the same way: workloads, recorders, harnesses, baselines, reports.
 //!
+//! To compare the algorithms, run `cargo bench` or `cargo xtask cluster`. Depend on this crate to
+//! read their results ([`report`]), to measure an algorithm of your own ([`algorithms::Registry`],
+//! see `docs/own-algorithm.md`), or to write a new benchmark ([`harness`]).
+//!
 //! | module | holds |
 //! |---|---|
 //! | [`workload`], [`zipf`] | which operations clients send and when, from one seed |
@@ -14,8 +18,6 @@
 //! | [`planet`] | measured round-trip times between regions |
 //! | [`verdict`] | whether a run's figures may be used |
 //! | [`statistics`] | medians and confidence intervals |
-//!
-//! An algorithm from another repository is added by [`algorithms::Registry`]: see `docs/own-algorithm.md`.
 //!
 //! Depends on every protocol crate; no protocol crate depends on this one.
 #![forbid(unsafe_code)]

@@ -123,7 +123,8 @@ pub(super) fn describe_load(run: &Run) -> String {
 /// Describes the concurrency or rate.
 pub(super) fn describe_concurrency(run: &Run) -> String {
     let concurrency = match run.rate {
-        None => format!("{} clients closed", run.clients),
+        None if run.clients == 1 => "1 client, closed loop".to_owned(),
+        None => format!("{} clients, closed loop", run.clients),
         Some(rate) => format!("{} /s open, {} clients", format_thousands(rate), run.clients),
     };
     match conditions::sites_phrase(run) {

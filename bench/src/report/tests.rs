@@ -121,9 +121,9 @@ fn invalid_load_is_named_among_several() {
         let line = format!("invalid: {name}, repetition 0: starved");
         report.to_text().contains(&line) && report.plain_html().contains(name)
     };
-    assert!(mentions(&report, "raft, 8 clients closed"));
+    assert!(mentions(&report, "raft, 8 clients, closed loop"));
     report.runs[1].payload = 64;
-    let full_title = "raft, 8 clients closed, 64 B, 25 % reads, zipf 0.5";
+    let full_title = "raft, 8 clients, closed loop, 64 B, 25 % reads, zipf 0.5";
     assert!(mentions(&report, full_title));
     report.runs.remove(0);
     assert!(mentions(&report, "raft"));
@@ -150,8 +150,8 @@ fn a_warning_names_its_runs_unless_all_runs_share_the_warning() {
     assert!(table.contains("\nwarning: all\n"), "{table}");
     assert!(page.contains(">raft, paxos: all<"), "{page}");
     for warning in [
-        "raft, 1 clients closed, repetition 0: one of raft",
-        "raft, 1 clients closed: both of a load",
+        "raft, 1 client, closed loop, repetition 0: one of raft",
+        "raft, 1 client, closed loop: both of a load",
         "paxos: paxos alone",
     ] {
         assert!(table.contains(&format!("\nwarning: {warning}\n")), "{table}");

@@ -124,7 +124,7 @@ fn drawings_are_standalone_files() {
         assert!(text.starts_with("<svg xmlns=\"http://www.w3.org/2000/svg\""));
         assert!(!text.contains("var("));
         // The legend differs between the two.
-        assert!(text.contains(">raft, 3 × fsync, 64 clients closed"), "{text}");
+        assert!(text.contains(">raft, 3 × fsync, 64 clients, closed loop"), "{text}");
         assert!(text.contains("&lt;delay&gt; &amp; more</text>"), "{text}");
     }
 }
