@@ -46,6 +46,9 @@ const READ_CONFLICTS_MAX: u32 = 8;
 /// serve as timestamps, because they are not comparable between machines.
 const YOUNGEST_TIMESTAMP: u64 = 1 << 36;
 
+/// The multiplier of Fibonacci hashing, which spreads consecutive numbers evenly.
+const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
+
 /// A decoded client call.
 #[derive(Debug)]
 enum Task {
@@ -190,8 +193,10 @@ impl Gateway {
     /// Separates the call and request IDs from those of the machine's earlier disks, whose replies
     /// may still arrive.
     pub(super) const fn set_origin_from_disk(&mut self, disk: DiskId) {
-        // A disk ID is random. The top two bits stay clear, as headroom for counting up.
-        self.origin = ((disk.0 >> 64) as u64 ^ disk.0 as u64) >> 2;
+        // A driver may number its disks, so the multiplication moves neighbouring IDs far apart.
+        // The top two bits stay clear, as headroom for counting up.
+        let folded_id = (disk.0 >> 64) as u64 ^ disk.0 as u64;
+        self.origin = folded_id.wrapping_mul(GOLDEN_RATIO) >> 2;
         self.last_id += self.origin;
     }
 
@@ -577,7 +582,7 @@ impl Gateway {
         if let Some(call) = self.pending_calls.get_mut(&call_number) {
             let delay = CONFLICT_DELAY * (1 << call.conflict_count.min(6));
             call.conflict_count += 1;
-            let jitter = (call_number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u32;
+            let jitter = (call_number.wrapping_mul(GOLDEN_RATIO) >> 56) as u32;
             self.schedule(call_number, now + delay + delay * jitter / 256);
         }
     }

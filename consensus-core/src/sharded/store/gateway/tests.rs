@@ -31,6 +31,23 @@ fn shard_requests(requests: &mut Vec<Request>) -> Vec<(u64, ShardRequest)> {
     shard_requests.collect()
 }
 
+/// Otherwise a late reply to an earlier disk would complete an unrelated call.
+#[test]
+fn consecutive_disks_do_not_share_request_ids() {
+    for shift in [0, 64] {
+        let first_id = |number: u128| {
+            let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
+            gateway.set_origin_from_disk(DiskId(number << shift));
+            gateway.next_id()
+        };
+        let mut first_ids: Vec<u64> = (0..100).map(first_id).collect();
+        first_ids.sort_unstable();
+        assert!(
+            first_ids.windows(2).all(|pair| pair[1] - pair[0] > first_call_number(Boot(1_000)))
+        );
+    }
+}
+
 /// The shard that does not know the transaction replies first.
 #[test]
 fn a_read_that_fails_at_one_shard_restarts_at_all_shards() {
