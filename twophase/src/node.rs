@@ -189,6 +189,7 @@ impl TwoPhase {
                 let boot = self.boot;
                 effects.send(from, Message::Hello { boot });
                 self.reset_inquiry_backoff(from, effects);
+                self.inquire_about_backlog(from, effects);
             }
             Message::Hello { boot } => {
                 self.on_hello(from, boot, effects);

@@ -169,7 +169,7 @@ impl TwoPhase {
             ..InDoubtState::default()
         });
         self.participant.in_doubt.insert(transaction);
-        self.schedule_inquiry(transaction, 0, effects);
+        self.schedule_first_inquiry(transaction, effects);
         let coordinator = transaction.coordinator;
         if planted!(self.config, VoteBeforeDisk) && coordinator != self.config.node() {
             let (vote, boot) = (Ballot::Yes, self.boot);

@@ -24,6 +24,8 @@ pub(crate) struct Participant {
     /// A superset of the coordinators with a transaction that has been inquired about more than
     /// once. It only avoids a search and is not protocol state.
     pub(crate) retried_coordinators: IgnoredInEq<BTreeSet<NodeId>>,
+    /// The coordinators for which a backlog has postponed an inquiry since their last `Greet`.
+    pub(crate) backlogged_coordinators: IgnoredInEq<BTreeSet<NodeId>>,
     /// Commits that no checkpoint covers, keyed by commit order.
     pub(crate) redo: RedoLog,
     /// The key in `redo` of each heuristic commit. The transaction's `ParticipantTransaction` also has it, but may be

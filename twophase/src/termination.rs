@@ -28,6 +28,35 @@ const PROBES_PER_DOUBLING: u32 = 32;
 
 // In-doubt transactions.
 impl TwoPhase {
+    pub(crate) fn schedule_first_inquiry(
+        &mut self,
+        transaction: Transaction,
+        effects: &mut Effects<Self>,
+    ) {
+        if backlog_doublings(self.participant.in_doubt.len()) > 0 {
+            self.participant.backlogged_coordinators.insert(transaction.coordinator);
+        }
+        self.schedule_inquiry(transaction, 0, effects);
+    }
+
+    /// Sends the inquiries that a backlog has postponed. A coordinator that greets has restarted or
+    /// lost its connection, so its decisions are no longer queued.
+    pub(crate) fn inquire_about_backlog(
+        &mut self,
+        coordinator: NodeId,
+        effects: &mut Effects<Self>,
+    ) {
+        if self.participant.backlogged_coordinators.remove(&coordinator) {
+            for transaction in self.in_doubt_with(coordinator) {
+                self.inquire(transaction, false, effects);
+            }
+        }
+    }
+
+    fn in_doubt_with(&self, coordinator: NodeId) -> Vec<Transaction> {
+        self.participant.in_doubt.iter().copied().filter(|t| t.coordinator == coordinator).collect()
+    }
+
     pub(crate) fn schedule_inquiry(
         &self,
         transaction: Transaction,
@@ -172,10 +201,7 @@ impl TwoPhase {
         if !self.participant.retried_coordinators.remove(&coordinator) {
             return;
         }
-        let in_doubt_transactions = self.participant.in_doubt.iter().copied();
-        let in_doubt_transactions: Vec<Transaction> =
-            in_doubt_transactions.filter(|t| t.coordinator == coordinator).collect();
-        for transaction in in_doubt_transactions {
+        for transaction in self.in_doubt_with(coordinator) {
             let participation = self.participant.parts.get_mut(&transaction);
             let state = participation.map(|participation| &mut participation.state);
             let Some(State::Prepared(in_doubt_state) | State::Heuristic { in_doubt_state, .. }) =

@@ -112,13 +112,14 @@ fn a_burst_commits_over_a_slow_link_without_copies() {
     }
 }
 
-/// Begins 2,560 transactions while the participants receive nothing.
-fn cluster_with_backlog() -> Cluster {
+/// Begins 2,560 transactions while `cut_nodes` receive nothing.
+fn cluster_with_backlog(cut_nodes: &[u16]) -> Cluster {
     let mut cluster = fast_cluster();
     // Checking them after each input would take quadratic time.
     cluster.invariants = None;
-    cluster.cut(1, 2);
-    cluster.cut(1, 3);
+    for node in cut_nodes {
+        cluster.cut(1, *node);
+    }
     for token in 1..=2_560 {
         cluster.begin(token, &[2, 3]);
     }
@@ -129,7 +130,7 @@ fn cluster_with_backlog() -> Cluster {
 #[test]
 fn a_backlog_is_reminded_less_often_and_still_times_out() {
     let Options { resend, vote_rounds, .. } = Options::default();
-    let mut cluster = cluster_with_backlog();
+    let mut cluster = cluster_with_backlog(&[2, 3]);
     cluster.run(resend * (vote_rounds + 4));
     assert_eq!(outcomes(&cluster), vec![Outcome::Abort; 2_560]);
     let reminders = cluster
@@ -139,6 +140,18 @@ fn a_backlog_is_reminded_less_often_and_still_times_out() {
     // A lone transaction gets nine.
     let reminders_each = reminders.count() / 2_560;
     assert!((1..=3).contains(&reminders_each), "{reminders_each}");
+}
+
+#[test]
+fn greetings_prompt_one_inquiry_about_each_transaction_of_a_backlog() {
+    let mut cluster = cluster_with_backlog(&[3]);
+    cluster.run(Duration::from_millis(10));
+    for _ in 0..2 {
+        cluster.receive(1, 2, Message::Greet {});
+    }
+    let inquiries =
+        cluster.sent.iter().filter(|(.., message)| matches!(message, Message::Inquire { .. }));
+    assert_eq!(inquiries.count(), 2_560);
 }
 
 #[test]
