@@ -53,8 +53,11 @@ impl Costs {
     /// Whether both samples are complete and comparable. A node may have joined since `older`, but
     /// none may be missing, because counters outlive their process.
     fn is_complete(&self, older: &Self) -> bool {
-        let has_lost_node = older.nodes.keys().any(|node| !self.nodes.contains_key(node));
-        !(has_lost_node || self.missing.counters || older.missing.counters)
+        !(self.has_lost_node(older) || self.missing.counters || older.missing.counters)
+    }
+
+    fn has_lost_node(&self, older: &Self) -> bool {
+        older.nodes.keys().any(|node| !self.nodes.contains_key(node))
     }
 
     /// The increase since `older`, all nodes together.
@@ -77,30 +80,27 @@ impl Costs {
     /// The cost of each of `operation_count` since `older`.
     pub(crate) fn per_operation(&self, older: &Self, operation_count: u64) -> PerOperation {
         // Do not divide a subset of the nodes' costs by all operations.
-        if operation_count == 0 || !self.is_complete(older) {
+        if operation_count == 0 || self.has_lost_node(older) {
             return PerOperation::default();
+        }
+        let mut costs = PerOperation::UNKNOWN;
+        // The kernel also reports on a node that is too busy to respond. A process that did work has
+        // used CPU time, so zero means that the kernel does not report it.
+        let cpu_time = self.usage.cpu_time.saturating_sub(older.usage.cpu_time);
+        if !(cpu_time.is_zero() || self.missing.usage || older.missing.usage) {
+            costs.cpu_us = cpu_time.as_secs_f64() * 1e6 / operation_count as f64;
         }
         let deltas = self.deltas_since(older);
-        let per_operation = |name: &str| {
-            let count = deltas.get(name).copied().unwrap_or_default();
-            count as f64 / operation_count as f64
-        };
-        if deltas.is_empty() {
-            // No node responded: the cost is unknown, not zero.
+        if self.is_complete(older) && !deltas.is_empty() {
+            let per_operation = |name: &str| {
+                deltas.get(name).copied().unwrap_or_default() as f64 / operation_count as f64
+            };
+            costs.messages = per_operation("messages");
+            costs.bytes = per_operation("bytes");
+            costs.syncs = per_operation("syncs");
+        } else if costs.cpu_us.is_nan() {
             return PerOperation::default();
         }
-        // A process that did work has used CPU time, so zero means that the kernel does not report
-        // it.
-        let cpu_time = self.usage.cpu_time.saturating_sub(older.usage.cpu_time);
-        let cpu_us = match cpu_time.is_zero() || self.missing.usage || older.missing.usage {
-            true => f64::NAN,
-            false => cpu_time.as_secs_f64() * 1e6 / operation_count as f64,
-        };
-        let mut costs = PerOperation::UNKNOWN;
-        costs.messages = per_operation("messages");
-        costs.bytes = per_operation("bytes");
-        costs.syncs = per_operation("syncs");
-        costs.cpu_us = cpu_us;
         costs
     }
 
@@ -129,6 +129,9 @@ impl Nodes {
         let mut costs = self.retired_costs().clone();
         for node in self.running_nodes() {
             costs.add_usage(self.usage(node).await);
+        }
+        // Afterwards, so that a slow response does not shift the samples of CPU time.
+        for node in self.running_nodes() {
             costs.add_counters(node, self.counters(node).await);
         }
         costs
@@ -208,7 +211,8 @@ mod tests {
         let mut before = single_node.clone();
         before.add_counters(NodeId(1), None);
         let after = costs(&[(1, &[("messages", 90)]), (2, &[("messages", 45)])], 140);
-        assert_eq!(after.per_operation(&before, 10), PerOperation::default());
+        let per_operation = after.per_operation(&before, 10);
+        assert!(per_operation.messages.is_nan() && per_operation.cpu_us == 2000.0);
         // A node that joins does not invalidate the costs.
         assert_eq!(after.per_operation(&single_node, 10).messages, 11.0);
         let mut without_usage = after.clone();

@@ -209,6 +209,10 @@ pub(super) fn build_run_report(
         None => unserved_clients_warning(&run, records.breakdown()),
     };
     run.verdict.reasons.extend(client_warning);
+    if is_fault_free && (costs_before.missing.counters || costs_after.missing.counters) {
+        let warning = "counters: a node did not report in time, so messages and syncs are unknown";
+        run.verdict.reasons.push(warning.to_owned());
+    }
     run.add_caveats(plan.workload.read_ratio);
     run
 }
