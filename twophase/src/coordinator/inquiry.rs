@@ -4,7 +4,7 @@
 use super::{LiveTransaction, Phase};
 use crate::{Ballot, Message, Presumption, TwoPhase};
 use consensus_core::{
-    Boot, Effects, NodeId, Token,
+    Boot, Early, Effects, Lsn, NodeId, Token,
     contract::atomic_commit::{AbortReason, Event, Reason, Transaction},
 };
 
@@ -66,7 +66,13 @@ impl TwoPhase {
         if let Some(Phase::Collecting { .. }) =
             live_transaction.map(|live_transaction| &live_transaction.phase)
         {
-            self.send_or_queue_local(from, Message::Undecided { transaction }, effects);
+            let message = Message::Undecided { transaction };
+            if from == self.config.node() {
+                self.local_messages.push_back(message);
+            } else {
+                // It depends on no record, and a replicated log may be queued behind the work.
+                effects.send_early(from, message, Early::Authority(Lsn::ZERO));
+            }
         }
     }
 
