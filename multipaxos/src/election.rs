@@ -14,7 +14,7 @@ use crate::{
     record::Record,
 };
 use alloc::{boxed::Box, vec::Vec};
-use consensus_core::{Ballot, Early, Effects, Index, NodeId, Since, Time};
+use consensus_core::{Ballot, Early, Effects, Epoch, Index, NodeId, Since, Time};
 
 /// Why an acceptor cannot report the slots that a candidate asks for.
 enum Unavailable {
@@ -58,9 +58,7 @@ impl MultiPaxos {
         if !self.is_voter() {
             return;
         }
-        let Some(ballot) =
-            self.base_ballot.above(self.promised.max(self.heartbeats.highest_peer_promise()))
-        else {
+        let Some(ballot) = self.base_ballot.above(self.highest_known_ballot()) else {
             return;
         };
         self.promise(ballot, effects);
@@ -68,6 +66,15 @@ impl MultiPaxos {
         promises.sync_members(&self.memberships, node, self.chosen_index);
         self.role = Role::Candidate(Box::new(promises));
         self.send_prepares(effects);
+    }
+
+    /// The ballot that a campaign must exceed. After a change of members, no voter may have promised
+    /// the previous leader's ballot. A lower one would then win, but epochs must not go back.
+    fn highest_known_ballot(&self) -> Ballot {
+        let reported_ballot = self.reported_leader.map_or(Ballot::ZERO, |(ballot, _)| ballot);
+        let chosen_ballot = self.slots.epoch(self.chosen_index).map_or(Ballot::ZERO, Epoch::ballot);
+        let highest_promise = self.promised.max(self.heartbeats.highest_peer_promise());
+        highest_promise.max(reported_ballot).max(chosen_ballot)
     }
 
     /// The promises so far, if this node needs more.

@@ -106,6 +106,19 @@ fn sharded_transactions_survive_a_fault_per_second() {
 }
 
 #[test]
+fn seeds_with_rare_situations_make_progress() {
+    for command_line in [
+        // The only new voter has not promised the ballot of the leader that it replaces.
+        "sim --algorithm multipaxos --groups 3 --seed 9600472",
+        // The coordinator's log is queued behind large work while a participant inquires.
+        "sim --algorithm twophase --coordinator replicated --seed 9600442",
+    ] {
+        let output = xtask(&command_line.split_whitespace().collect::<Vec<_>>());
+        assert!(output.status.success(), "{}", text(&output.stdout));
+    }
+}
+
+#[test]
 fn shards_are_simulated_only_for_two_phase_commit() {
     let sim = |command_line: &str| xtask(&command_line.split_whitespace().collect::<Vec<_>>());
     let output = sim("sim --algorithm 2pc --shards 4 --seeds 3 --json");
