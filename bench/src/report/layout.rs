@@ -14,6 +14,8 @@ pub(super) struct Layout {
     rows: Vec<Vec<String>>,
     /// Sets of columns that move to a second table, in this order, before any cell is wrapped.
     pub(super) secondary_columns: &'static [&'static [&'static str]],
+    /// A column that stays in the first table, because its figures would mislead without it.
+    pub(super) pinned_column: Option<&'static str>,
 }
 
 impl Layout {
@@ -22,7 +24,7 @@ impl Layout {
         key_column_count: usize,
         rows: Vec<Vec<String>>,
     ) -> Self {
-        Self { header, key_column_count, rows, secondary_columns: &[] }
+        Self { header, key_column_count, rows, secondary_columns: &[], pinned_column: None }
     }
 
     /// The table. Columns that do not fit follow in further tables, which repeat the keys.
@@ -37,7 +39,9 @@ impl Layout {
         let mut text = String::new();
         loop {
             while columns.len() > 1 && !fits(&self.table(&columns, MIN_WRAP_WIDTH)) {
-                columns.pop();
+                let last = columns.len() - 1;
+                let is_pinned = self.pinned_column == Some(self.header[columns[last]].as_str());
+                columns.remove(last - usize::from(is_pinned));
             }
             let mut tables = (8..=MAX_TABLE_WIDTH)
                 .rev()

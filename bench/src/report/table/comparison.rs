@@ -67,6 +67,7 @@ pub(super) fn comparison_table(groups: &[RunGroup<'_>]) -> String {
     let header = columns.iter().map(|column| column.name.to_owned()).collect();
     let key_column_count = columns.iter().take_while(|column| !column.is_measurement).count();
     let mut layout = Layout::new(header, key_column_count, rows);
+    layout.pinned_column = Some(RANK_COLUMN);
     layout.secondary_columns = &[
         &["messages/op", "syncs/op", "CPU/op", "clients' CPU"],
         &["p99.9", "max"],
