@@ -184,6 +184,23 @@ fn without_unsearched_loads(report: &Report, other: &Report) -> Report {
     report
 }
 
+/// The loads that one search for the peak only probed, and the other measured in full.
+fn unequally_measured_loads(first: &Report, second: &Report) -> BTreeSet<String> {
+    let is_search = |report: &Report| report.runs.iter().any(|run| run.sustained);
+    if !is_search(first) || !is_search(second) {
+        return BTreeSet::new();
+    }
+    let is_unequal = |run: &&Run| {
+        second.runs.iter().any(|other| {
+            other.sustained != run.sustained
+                && other.clients == run.clients
+                && other.title() == run.title()
+        })
+    };
+    let describe = |run: &Run| format!("{} with {} clients", run.title(), run.clients);
+    first.runs.iter().filter(is_unequal).map(describe).collect()
+}
+
 /// Warns about differences in flags and environment that the comparison does not account for, and
 /// that may explain the figures.
 fn warn_about_differences(first_report: &Report, second_report: &Report) {
@@ -193,6 +210,11 @@ fn warn_about_differences(first_report: &Report, second_report: &Report) {
         let flags = flags.into_iter().collect::<Vec<_>>().join(", ");
         crate::output::eshowln!(
             "warning: the commands differ in {flags}:\n  {first_command}\n  {second_command}"
+        );
+    }
+    for load in unequally_measured_loads(first_report, second_report) {
+        crate::output::eshowln!(
+            "warning: {load} is a short probe in one report and a full run in the other"
         );
     }
     let environment_differences = first_report.environment.differences(&second_report.environment);
@@ -266,6 +288,24 @@ mod tests {
         assert_eq!(without_unsearched_loads(&report, &other).runs.len(), report.runs.len());
         other.runs[0].sustained = true;
         assert_eq!(without_unsearched_loads(&report, &other).runs.len(), report.runs.len() - 1);
+    }
+
+    #[test]
+    fn a_probe_against_a_full_run_is_reported() {
+        let search = |peak_clients| {
+            let mut report: Report =
+                serde_json::from_str(include_str!("../../bench/testdata/report.json"))
+                    .expect("a report");
+            report.runs = vec![report.runs[0].clone(); 3];
+            for (run, clients) in report.runs.iter_mut().zip([8, 16, 32]) {
+                run.clients = clients;
+                run.sustained = clients >= peak_clients;
+            }
+            report
+        };
+        let loads = Vec::from_iter(unequally_measured_loads(&search(16), &search(32)));
+        assert!(loads.len() == 1 && loads[0].ends_with(" with 16 clients"), "{loads:?}");
+        assert!(unequally_measured_loads(&search(16), &search(16)).is_empty());
     }
 
     #[test]
