@@ -13,7 +13,6 @@
 //! | [`report`] | `report.json`, its schema |
 //! | [`baseline`] | an echo server and unreplicated stores, for comparison |
 //! | [`harness`] | runs a protocol in memory, in one process, in virtual time |
-//! | [`ready_made`] | the simulator for all algorithms, compiled once for `xtask` |
 //! | [`cost`] | the cost of a commit, counted exactly |
 //! | [`planet`] | measured round-trip times between regions |
 //! | [`verdict`] | whether a run's figures may be used |
@@ -33,6 +32,7 @@ pub mod harness;
 #[doc(hidden)]
 pub mod load;
 pub mod planet;
+#[doc(hidden)]
 pub mod ready_made;
 pub mod recorder;
 pub mod report;

@@ -5,6 +5,7 @@
 //! is shown and marked, but never ranked.
 
 #[allow(deprecated)]
+#[doc(hidden)]
 pub use crate::compat::verdict::{Evidence, judge};
 
 use crate::{
@@ -195,7 +196,7 @@ fn check_safety(evidence: &RunEvidence) -> Option<(DefectKind, String)> {
 fn oversubscription_warning(evidence: &RunEvidence) -> Option<String> {
     let (processes, cores) = evidence.processes_and_cores?;
     (processes > cores).then(|| {
-        format!("oversubscribed: {processes} busy processes on {cores} cores; compare within this run only")
+        format!("oversubscribed: nodes and clients are {processes} processes on {cores} cores; compare within this run only")
     })
 }
 
@@ -335,7 +336,10 @@ mod tests {
         let verdict =
             verdict_of(&RunEvidence { processes_and_cores: Some((4, 2)), ..valid_evidence() });
         assert!(verdict.valid);
-        assert!(verdict.reasons[0].starts_with("oversubscribed: 4 busy processes on 2 cores"));
+        assert!(
+            verdict.reasons[0]
+                .starts_with("oversubscribed: nodes and clients are 4 processes on 2 cores")
+        );
         assert!(
             verdict_of(&RunEvidence { processes_and_cores: Some((2, 2)), ..valid_evidence() })
                 .reasons

@@ -4,6 +4,7 @@ mod metric;
 mod searched;
 
 #[allow(deprecated)]
+#[doc(hidden)]
 pub use crate::compat::compare::{Comparison, Difference};
 
 use super::{

@@ -7,6 +7,7 @@ mod tables;
 mod terms;
 
 #[allow(deprecated)]
+#[doc(hidden)]
 pub use crate::compat::render::html::page;
 pub(super) use comparison::row_setting;
 
@@ -19,7 +20,7 @@ use super::{
     model::{Environment, Overview, Report, Setting},
     number::format_thousands,
     search::search_results,
-    study::{Answer, Experiment, LEGEND, Topic, overview_charts, row_title, warnings},
+    study::{Answer, Experiment, LEGEND, Topic, overview_charts, row_title},
     sweep::{self, Sweep},
 };
 use consensus_core::sorted::SortedSet;
@@ -84,7 +85,7 @@ fn overview_section(overview: &Overview) -> Markup {
         div.charts.overview { @for chart in overview_charts(&answer) { (chart) } }
         ul.faint {
             @for line in answer.text.lines() { li { (line) } }
-            @for warning in warnings(overview.runs()) { li.warn { (warning) } }
+            @for warning in overview.warnings() { li.warn { (warning) } }
         }
         details {
             summary { "Results, costs and commands of these three loads" }

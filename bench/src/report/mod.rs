@@ -33,6 +33,7 @@ mod sweep;
 pub mod table;
 pub(crate) mod upgrade;
 
+#[doc(hidden)]
 pub use crate::compat::json;
 pub use command::flags_of;
 pub use join::JoinError;

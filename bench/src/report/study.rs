@@ -9,9 +9,10 @@ mod warnings;
 
 pub(super) use answer::{Answer, LEGEND, row_title};
 pub(super) use overview::overview_charts;
-pub(super) use warnings::warnings;
+use warnings::warnings;
 
 #[allow(deprecated)]
+#[doc(hidden)]
 pub use crate::compat::render::study::{Section, page, render, to_json};
 
 use super::{

@@ -3,6 +3,7 @@
 mod comparison;
 
 #[allow(deprecated)]
+#[doc(hidden)]
 pub use crate::compat::render::table::{first_look, preview, regions, render};
 
 use super::{

@@ -45,8 +45,22 @@ impl Overview {
         let answer = self.answer();
         let mut text = figures_table(&answer);
         text.extend(answer.text.lines().map(|line| wrap_paragraph(line, "- ")));
-        text.extend(warnings(self.runs()).iter().map(|line| wrap_paragraph(line, "")));
+        text.extend(self.warnings().iter().map(|line| wrap_paragraph(line, "")));
         text
+    }
+
+    /// The warnings that add to the table. Its mark "unfair" already reports unserved clients.
+    pub(in crate::report) fn warnings(&self) -> Vec<String> {
+        let mut hot_key_runs = Vec::new();
+        for group in groups(&self.contention) {
+            for mut run in group.runs.iter().copied().cloned() {
+                if is_unfair(&group) {
+                    run.verdict.reasons.retain(|reason| !reason.starts_with("unserved:"));
+                }
+                hot_key_runs.push(run);
+            }
+        }
+        warnings(self.throughput.runs.iter().chain(&self.latency.runs).chain(&hot_key_runs))
     }
 
     /// The three charts side by side, as a stand-alone SVG file.
@@ -107,10 +121,12 @@ impl Overview {
             Measure::Goodput,
             rate_scale,
         );
+        let mut has_rows_without_retries = false;
         for (index, cell) in livelocks.cells.iter_mut().enumerate() {
             let retries = with_backoff[index].and_then(|group| Measure::Retries.median_of(group));
             if without_backoff[index].is_none() && retries == Some(0.0) {
-                *cell = Cell::without_bar(Some("needs none".to_owned()));
+                *cell = Cell::without_bar(Some("not applicable".to_owned()));
+                has_rows_without_retries = true;
             }
         }
         let mut hot_key_rates =
@@ -129,6 +145,11 @@ impl Overview {
                 "\nUnfair: one or a few clients did most of the writes while the others waited.",
             );
         }
+        if has_rows_without_retries {
+            text.push_str(
+                "\nNot applicable: no write was retried, so there is no back-off to turn off.",
+            );
+        }
         Answer { text, rows, columns }
     }
 }
@@ -138,15 +159,17 @@ impl Overview {
 fn mark_unfair(rates: &mut Column, groups: &[Option<&RunGroup<'_>>]) -> bool {
     let mut has_marks = false;
     for (cell, group) in rates.cells.iter_mut().zip(groups) {
-        if let Some(group) = group
-            && group.livelock_count() == 0
-            && Measure::Fairness.median_of(group).is_some_and(|index| index < FAIRNESS_MIN)
-        {
+        if group.is_some_and(is_unfair) {
             cell.text.push_str(" (unfair)");
             has_marks = true;
         }
     }
     has_marks
+}
+
+fn is_unfair(group: &RunGroup<'_>) -> bool {
+    group.livelock_count() == 0
+        && Measure::Fairness.median_of(group).is_some_and(|index| index < FAIRNESS_MIN)
 }
 
 /// For each row, the group with the most proposers that has the row's options and the fewest others.

@@ -244,6 +244,12 @@ fn the_overview_fits_a_terminal_and_survives_the_json_of_a_report() {
     let livelock =
         Run { livelocked: true, throughput_ops: 0.0, ..run("paxos:backoff=none", |_| {}) };
     let leader = run("raft", |run| run.per_operation.retries = Some(0.0));
+    let with_unserved_clients = |name, fairness| {
+        run(name, |run| {
+            run.fairness = Some(fairness);
+            run.verdict.reasons.push("unserved: some clients".into());
+        })
+    };
     let experiments = [
         experiment(Topic::Peak, peaks),
         experiment(Topic::Latency, [timed("paxos:sticky=on", 400), timed("paxos", 800)]),
@@ -251,19 +257,20 @@ fn the_overview_fits_a_terminal_and_survives_the_json_of_a_report() {
             Topic::Contention { timeout_ms: 2_000 },
             [
                 livelock,
-                run("paxos", |run| run.fairness = Some(0.99)),
+                with_unserved_clients("paxos", 0.87),
                 leader,
-                run("twophase", |run| run.fairness = Some(0.125)),
+                with_unserved_clients("twophase", 0.125),
             ],
         ),
     ];
     let overview = Study::new("study", &experiments).overview().unwrap();
     let rows: Vec<_> = super::rows(&overview.answer()).collect();
     assert_eq!(rows[0], ["paxos", "1 000 000", "800 µs", "0 µs", "1 000", "0 (livelock)"]);
-    assert_eq!([&rows[1][5], &rows[2][5]], ["–", "needs none"]);
+    assert_eq!([&rows[1][5], &rows[2][5]], ["–", "not applicable"]);
     assert_eq!(rows[3][4], "1 000 (unfair)");
     let text = overview.to_text();
-    assert!(text.contains("- Unfair: "), "{text}");
+    assert!(text.contains("- Unfair: ") && text.contains("- Not applicable: "), "{text}");
+    assert_eq!(overview.warnings(), ["warning: unserved: some clients (paxos)"]);
     assert!(
         text.lines().count() <= 20 && text.lines().all(|line| line.chars().count() <= 100),
         "{text}"
