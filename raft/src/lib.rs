@@ -104,7 +104,8 @@
 //! A new node is added as a learner, catches up from the log or a snapshot, and is then promoted to
 //! voter. Any node can be removed, including the leader. On real nodes the log stores each member's
 //! address as its *context*, and its disk ID, so that no other disk can be mistaken for that member.
-//! `net_quic::ClusterDir::join` performs these steps: see `docs/operating/membership.md`.
+//! Change members with `net_quic::Client::ensure`, and start a new member with `ClusterDir::join`:
+//! see `docs/operating/membership.md`.
 //!
 //! # Quiescence
 //!

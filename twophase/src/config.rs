@@ -231,8 +231,8 @@ pub(crate) fn backoff(base: Duration, round: u32) -> RangeInclusive<Duration> {
 const BACKLOG_UNIT: usize = 512;
 
 /// The round at which the backoff starts while `backlog` transactions are waiting. Under overload
-/// all of them are late, and a message for each in every round would make them later still. This
-/// keeps the total rate of such messages about constant, as RTCP does (RFC 3550 §6.2).
+/// all of them are late, and a message for each in every round would make them later still. RTCP
+/// scales its intervals in the same way (RFC 3550 §6.2). Timers that release locks cap the result.
 pub(crate) fn backlog_doublings(backlog: usize) -> u32 {
     (backlog / BACKLOG_UNIT).checked_ilog2().unwrap_or(0).min(DOUBLINGS_MAX)
 }

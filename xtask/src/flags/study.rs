@@ -14,7 +14,7 @@ use std::path::PathBuf;
 /// arguments.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct StudyFlags {
-    /// The studies to run; by default all
+    /// The studies to run; by default all, except contention on loopback
     #[arg(value_name = "NAME", value_enum, ignore_case = true, value_delimiter = ',')]
     pub(crate) names: Vec<Study>,
 
