@@ -284,7 +284,15 @@ impl Cluster {
 
     /// Stops a node as a service manager does.
     pub(crate) fn stop_node(&mut self, node: u16) {
-        assert!(self.children.remove(&node).unwrap().terminate().success());
+        let mut child = self.children.remove(&node).unwrap();
+        // A majority can serve before this node has installed its signal handlers.
+        block_retrying(TIMEOUT, || {
+            (!child.is_running() || handles_sigterm(child.id()))
+                .then_some(())
+                .ok_or("it is starting")
+        });
+        let status = child.terminate();
+        assert!(status.success(), "{status}: {:?}", fs::read_to_string(self.log_path(node)));
     }
 
     /// Waits for a node that exits by itself.
@@ -442,4 +450,10 @@ pub(crate) async fn verify_keys_with_prefix(client: &Client, prefix: &str, min_c
         assert_eq!(value[..], u64::to_le_bytes(key_count));
         key_count += 1;
     }
+}
+
+fn handles_sigterm(process_id: u32) -> bool {
+    let status = fs::read_to_string(format!("/proc/{process_id}/status")).unwrap();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigCgt:")).unwrap();
+    u64::from_str_radix(mask.trim(), 16).unwrap() & (1 << (Signal::TERM.as_raw() - 1)) != 0
 }
