@@ -37,7 +37,8 @@ const SETUPS: [&[&str]; 3] = [
     ],
     &[
         "one hot key: real time in one process, without network or disk. One client uses one thread \
-         and more use two. Paxos clients call all nodes, others node 1.",
+         and more use two. Paxos clients call all nodes, others node 1. Aborted transactions are repeated \
+         without back-off, so they can abort each other for long periods.",
         "simulated locks: virtual time with link and disk delays; one coordinator, and many accounts \
          with skew theta. Not comparable with rates in real time.",
         "simulated duel: virtual time until one value is chosen. A duel that is undecided after 2 s is a \
@@ -48,11 +49,17 @@ const SETUPS: [&[&str]; 3] = [
 /// How far the clock of a file server may be ahead of ours.
 const CLOCK_SKEW: Duration = Duration::from_secs(60);
 
+/// If the ends of a confidence interval differ by a larger factor, a single figure would mislead.
+const INTERVAL_RATIO_MAX: f64 = 1.5;
+const RANGE_SEPARATOR: &str = " to ";
+
 /// The saved result of one benchmark.
 struct Measurement {
     id: String,
     /// The typical time of one iteration.
     nanoseconds: f64,
+    /// The confidence interval of that time, if it is wider than [`INTERVAL_RATIO_MAX`].
+    wide_interval: Option<(f64, f64)>,
     /// Operations in one iteration.
     operation_count: f64,
     /// The share of duels that were cut off undecided.
@@ -97,10 +104,13 @@ fn read_measurement(directory: &Path, since: SystemTime) -> Option<Measurement> 
     let (estimates, benchmark) =
         (read_json(&estimates_path)?, read_json(&directory.join("benchmark.json"))?);
     // Criterion prints the slope where it has one, and otherwise the mean.
-    let estimate = |name: &str| estimates[name]["point_estimate"].as_f64();
+    let estimate = &estimates[if estimates["slope"].is_null() { "mean" } else { "slope" }];
+    let bound = |name: &str| estimate["confidence_interval"][name].as_f64();
+    let interval = bound("lower_bound").zip(bound("upper_bound"));
     Some(Measurement {
         id: benchmark["full_id"].as_str()?.to_owned(),
-        nanoseconds: estimate("slope").or_else(|| estimate("mean"))?,
+        nanoseconds: estimate["point_estimate"].as_f64()?,
+        wide_interval: interval.filter(|(low, high)| high / low > INTERVAL_RATIO_MAX),
         operation_count: benchmark["throughput"]["Elements"].as_f64().unwrap_or(1.0),
         undecided_share: read_json(&directory.with_file_name("undecided.json"))
             .and_then(|share| share.as_f64()),
@@ -109,8 +119,15 @@ fn read_measurement(directory: &Path, since: SystemTime) -> Option<Measurement> 
 
 /// None for benchmarks that compare no algorithms, such as those of the storage.
 fn to_cell(measurement: &Measurement) -> Option<Cell> {
-    let rate_text = format_thousands(measurement.operation_count * 1e9 / measurement.nanoseconds);
-    let time_text = micros(measurement.nanoseconds / 1e3);
+    let rate = |nanoseconds: f64| format_thousands(measurement.operation_count * 1e9 / nanoseconds);
+    let time = |nanoseconds: f64| micros(nanoseconds / 1e3);
+    let (rate_text, time_text) = match measurement.wide_interval {
+        Some((low, high)) => (
+            [high, low].map(rate).join(RANGE_SEPARATOR),
+            [low, high].map(time).join(RANGE_SEPARATOR),
+        ),
+        None => (rate(measurement.nanoseconds), time(measurement.nanoseconds)),
+    };
     let id_parts: Vec<&str> = measurement.id.split('/').collect();
     let (table_index, kind_index, kind_label, algorithm, text) = match id_parts[..] {
         ["in_memory", algorithm, _] => {
@@ -187,6 +204,9 @@ fn render(measurements: &[Measurement]) -> String {
             }
         }
     }
+    if cells.iter().any(|cell| cell.text.contains(RANGE_SEPARATOR)) {
+        text.push_str("A range is Criterion's confidence interval, where the samples vary too much for one figure.\n");
+    }
     let is_atomic_commit = |cell: &Cell| COLUMN_ORDER[3..].contains(&cell.algorithm.as_str());
     if cells.iter().any(is_atomic_commit) && !cells.iter().all(is_atomic_commit) {
         text.push_str(
@@ -218,6 +238,29 @@ fn render_table(cells: &[&Cell]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_imprecise_result_is_shown_as_a_range() {
+        for (id, high, expected) in [
+            ("hot_key/threephase/n3_c3", 1.4e6, " 800 /s"),
+            ("hot_key/threephase/n3_c3", 1e7, " 100 to 1 000 /s"),
+            ("quic/raft/n3", 2e6, " 1.00 ms to 2.00 ms"),
+        ] {
+            let directory = tempfile::tempdir().unwrap();
+            let result_dir = directory.path().join("new");
+            fs::create_dir(&result_dir).unwrap();
+            let estimates = serde_json::json!({"slope": {
+                "point_estimate": 1.25e6,
+                "confidence_interval": {"lower_bound": 1e6, "upper_bound": high},
+            }});
+            fs::write(result_dir.join("estimates.json"), estimates.to_string()).unwrap();
+            fs::write(result_dir.join("benchmark.json"), format!(r#"{{"full_id":"{id}"}}"#))
+                .unwrap();
+            let text = tables(directory.path(), SystemTime::UNIX_EPOCH);
+            assert!(text.contains(expected), "{text}");
+            assert_eq!(text.contains("A range is"), expected.contains("to"), "{text}");
+        }
+    }
 
     #[test]
     fn saved_results_become_three_tables_with_algorithms_side_by_side() {
