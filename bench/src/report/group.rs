@@ -182,10 +182,8 @@ impl RunGroup<'_> {
         select: fn(&Latency) -> u64,
     ) -> String {
         let microseconds = self.median(|run| {
-            let sample_count = (run.attempts() - run.aborted) as f64 * fraction(run);
-            let has_enough_samples =
-                quantile <= 0.5 || (sample_count * (1.0 - quantile) * 1e3).round() >= 1e3;
-            let latency = latency(run).filter(|_| has_enough_samples).unwrap_or_default();
+            let is_known = has_enough_samples(run, fraction(run), quantile);
+            let latency = latency(run).filter(|_| is_known).unwrap_or_default();
             figure_or_nan(&latency, |latency| select(latency) as f64)
         });
         if microseconds.is_nan() {
@@ -341,6 +339,12 @@ pub(super) fn cohorts<'a>(groups: &'a [RunGroup<'a>]) -> Vec<Vec<&'a RunGroup<'a
 /// Whether two runs differ only in seed and repetition.
 pub(super) fn is_repetition(a: &Run, b: &Run) -> bool {
     a.algorithm == b.algorithm && is_comparable(a, b) && a.options == b.options
+}
+
+/// Whether a `fraction` of the run's operations has this percentile, as distinct from its maximum.
+pub(super) fn has_enough_samples(run: &Run, fraction: f64, quantile: f64) -> bool {
+    let sample_count = (run.attempts() - run.aborted) as f64 * fraction;
+    quantile <= 0.5 || (sample_count * (1.0 - quantile) * 1e3).round() >= 1e3
 }
 
 /// Whether two runs did the same work under the same conditions.

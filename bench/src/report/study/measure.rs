@@ -2,7 +2,7 @@
 
 use crate::{
     report::{
-        group::{RunGroup, THROUGHPUT_SCATTER},
+        group::{RunGroup, THROUGHPUT_SCATTER, has_enough_samples},
         model::{FaultReport, Latency, Outage, Run, Site, SiteOutage},
         number::{decimals, format_rate, micros},
     },
@@ -50,13 +50,16 @@ impl Measure {
             let times = injected_faults.filter_map(select);
             times.map(|ms| ms.map_or(f64::INFINITY, |ms| ms * 1e3)).collect()
         };
+        let write_share = if run.writes_only { 1.0 } else { 1.0 - run.read_ratio };
+        let writes_for =
+            |quantile| run.writes_us.filter(|_| has_enough_samples(run, write_share, quantile));
         let value = match self {
             Self::Goodput => Some(run.throughput_ops),
             Self::Retries => run.per_operation.retries,
             Self::Fairness => run.fairness,
             Self::Write => p50(run.writes_us),
-            Self::WriteTail => run.writes_us.map(|latency| latency.p90 as f64),
-            Self::WriteP99 => run.writes_us.map(|latency| latency.p99 as f64),
+            Self::WriteTail => writes_for(0.9).map(|latency| latency.p90 as f64),
+            Self::WriteP99 => writes_for(0.99).map(|latency| latency.p99 as f64),
             Self::SiteMeanWrite => {
                 let sum: Option<f64> =
                     run.sites.iter().map(|site| Some(site.writes_us?.mean)).sum();

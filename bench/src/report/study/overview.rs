@@ -145,10 +145,22 @@ impl Overview {
                 "\nUnfair: one or a few clients did most of the writes while the others waited.",
             );
         }
+        if contention.iter().any(|group| group.livelock_count() > 0) {
+            text.push_str(
+                "\nLivelock: competing writes kept aborting each other, and almost none completed.",
+            );
+        }
         if has_rows_without_retries {
             text.push_str(
                 "\nNot applicable: no write was retried, so there is no back-off to turn off.",
             );
+        }
+        let lacks_p99 = |group: &&RunGroup<'_>| {
+            Measure::Write.median_of(group).is_some()
+                && Measure::WriteP99.median_of(group).is_none()
+        };
+        if idle.iter().flatten().any(lacks_p99) {
+            text.push_str("\nA p99 is left out if there were too few writes for it.");
         }
         Answer { text, rows, columns }
     }

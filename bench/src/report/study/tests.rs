@@ -294,3 +294,16 @@ fn warnings_comparisons_and_the_csv_name_the_condition() {
     let table = csv::render_runs(&report);
     assert!(table.contains(",paused,") && table.contains(",sustained"), "{table}");
 }
+
+#[test]
+fn the_overview_has_no_p99_of_fewer_than_a_hundred_writes() {
+    for (operations, expected) in [(99, "–"), (100, "900 µs")] {
+        let writes_us = Some(Latency { p50: 500, p99: 900, ..Latency::default() });
+        let report =
+            experiment(Topic::Latency, [Run { operations, writes_us, ..run("raft", |_| {}) }])
+                .report;
+        let overview = super::Overview::new(report.clone(), report.clone(), report);
+        assert_eq!(super::rows(&overview.answer()).next().unwrap()[3], expected);
+        assert_eq!(overview.to_text().contains("too few writes"), operations < 100);
+    }
+}
