@@ -214,7 +214,8 @@ fn warn_about_differences(first_report: &Report, second_report: &Report) {
     }
     for load in unequally_measured_loads(first_report, second_report) {
         crate::output::eshowln!(
-            "warning: {load} is a short probe in one report and a full run in the other"
+            "warning: {load} is a short probe in one report and a full run in the other; \
+             compare two runs of `cluster` with that load instead"
         );
     }
     let environment_differences = first_report.environment.differences(&second_report.environment);

@@ -532,7 +532,14 @@ fn compare_metric(
             direction
         })
     });
-    let verdict = metric.verdict(direction);
+    let mut verdict = metric.verdict(direction);
+    let disagrees = |part| {
+        let change = compare_metric(row_title, part, first_group, second_group, row_count);
+        matches!(change, Ok(Some(change)) if change.verdict != verdict)
+    };
+    if !metric.parts.is_empty() && metric.parts.iter().all(disagrees) {
+        verdict = Call::Open;
+    }
     let loss = if metric.is_higher_better { 1.0 - ratio.value } else { ratio.value - 1.0 };
     Ok(Some(Change {
         row_title: row_title.to_owned(),

@@ -26,6 +26,8 @@ pub(super) struct Metric {
     pub(super) is_higher_better: bool,
     pub(super) select: fn(&Run) -> f64,
     by_second: Option<PerSecondAggregation>,
+    /// If all of these were measured, a verdict counts only if one of them has it too.
+    pub(super) parts: &'static [Self],
     /// Single runs of the same system differ by less than this factor.
     noise_factor: f64,
     /// A smaller absolute difference is never large, whatever its factor.
@@ -56,6 +58,7 @@ impl Metric {
             is_higher_better: false,
             select,
             by_second: None,
+            parts: &[],
             noise_factor,
             min_difference: 0.0,
             negligible_difference: 0.0,
@@ -204,10 +207,21 @@ pub(super) const THROUGHPUT: Metric = Metric {
     point.operations as f64 / length_s
 }));
 
+/// If half of the operations are fast reads, chance decides whether the median is a read or a write.
+const P50_PARTS: [Metric; 2] = [
+    Metric::new("read p50", micros, 2.0, |run| micros_or_nan(run.reads_us.unwrap_or_default().p50)),
+    Metric::new("write p50", micros, 2.0, |run| {
+        micros_or_nan(run.writes_us.unwrap_or_default().p50)
+    }),
+];
+
 pub(super) const METRICS: [Metric; 13] = [
     THROUGHPUT,
-    Metric::new("p50", micros, 2.0, |run| response_time(run, |latency| latency.p50))
-        .with_by_second(PerSecondAggregation::Median(|_, point| micros_or_nan(point.p50))),
+    Metric {
+        parts: &P50_PARTS,
+        ..Metric::new("p50", micros, 2.0, |run| response_time(run, |latency| latency.p50))
+    }
+    .with_by_second(PerSecondAggregation::Median(|_, point| micros_or_nan(point.p50))),
     Metric::new("p99", micros, TAIL_SCATTER, |run| response_time(run, |latency| latency.p99))
         .with_by_second(PerSecondAggregation::Median(|_, point| micros_or_nan(point.p99))),
     // A single pause of the machine can determine this percentile.

@@ -521,3 +521,18 @@ fn the_detectable_loss_is_where_the_verdict_changes() {
         }
     }
 }
+
+#[test]
+fn a_median_that_jumps_from_the_reads_to_the_writes_is_no_regression() {
+    let mixed = |p50, read_p50| {
+        let mut report = report(1, 1.0, 0.0, 1);
+        let run = &mut report.runs[0];
+        run.latency_us.p50 = p50;
+        run.reads_us = Some(Latency { p50: read_p50, ..run.latency_us });
+        run.writes_us = Some(Latency { p50: 800, ..run.latency_us });
+        report
+    };
+    let regression_count = |second| Diff::between(&mixed(200, 150), &second).worse_by(0.05).count();
+    assert_eq!(regression_count(mixed(700, 150)), 0);
+    assert_eq!(regression_count(mixed(700, 600)), 1);
+}
