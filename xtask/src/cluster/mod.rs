@@ -277,6 +277,18 @@ async fn run_all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::R
         for run in &plan_runs[..completed_count] {
             if !flags.json && !plan.is_quiet {
                 crate::output::eshowln!("{}", run.preview());
+                if let Some(check) = run
+                    .check
+                    .as_ref()
+                    .filter(|check| flags.check && check.ok && check.operations > 0)
+                {
+                    crate::output::eshowln!(
+                        "{}: {} check of {} operations passed",
+                        plan.title(),
+                        check.kind,
+                        check.operations
+                    );
+                }
             } else if has_failed(run) || (plan.is_quiet && !run.verdict.valid) {
                 // A script that stops on the exit status never shows the JSON.
                 let reasons = run.verdict.reasons.join("; ");
