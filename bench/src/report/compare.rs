@@ -226,7 +226,22 @@ impl Diff {
         for (first_group, second_group) in pairs {
             let row_title = title(first_group);
             for metric in &METRICS {
-                match compare_metric(&row_title, metric, first_group, second_group, row_count) {
+                let compare = |metric, row_count| {
+                    compare_metric(&row_title, metric, first_group, second_group, row_count)
+                };
+                let parts = metric.measured_parts([first_group, second_group]);
+                match compare(metric, row_count) {
+                    // The parts are judged instead of the whole, and share its error rate.
+                    Ok(Some(whole)) if !parts.is_empty() => {
+                        comparison.differences.push(Change {
+                            verdict: Call::Open,
+                            detectable_loss: None,
+                            ..whole
+                        });
+                        let changes =
+                            parts.iter().flat_map(|part| compare(part, row_count * parts.len()));
+                        comparison.differences.extend(changes.flatten());
+                    }
                     Ok(change) => comparison.differences.extend(change),
                     Err(error) => {
                         comparison.left_out.push(format!("{row_title}, {}: {error}", metric.name))
@@ -532,14 +547,7 @@ fn compare_metric(
             direction
         })
     });
-    let mut verdict = metric.verdict(direction);
-    let disagrees = |part| {
-        let change = compare_metric(row_title, part, first_group, second_group, row_count);
-        matches!(change, Ok(Some(change)) if change.verdict != verdict)
-    };
-    if !metric.parts.is_empty() && metric.parts.iter().all(disagrees) {
-        verdict = Call::Open;
-    }
+    let verdict = metric.verdict(direction);
     let loss = if metric.is_higher_better { 1.0 - ratio.value } else { ratio.value - 1.0 };
     Ok(Some(Change {
         row_title: row_title.to_owned(),

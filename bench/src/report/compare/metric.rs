@@ -26,8 +26,8 @@ pub(super) struct Metric {
     pub(super) is_higher_better: bool,
     pub(super) select: fn(&Run) -> f64,
     by_second: Option<PerSecondAggregation>,
-    /// If all of these were measured, a verdict counts only if one of them has it too.
-    pub(super) parts: &'static [Self],
+    /// The same figure for the reads alone and for the writes alone.
+    parts: &'static [Self],
     /// Single runs of the same system differ by less than this factor.
     noise_factor: f64,
     /// A smaller absolute difference is never large, whatever its factor.
@@ -68,6 +68,13 @@ impl Metric {
 
     const fn with_by_second(self, aggregation: PerSecondAggregation) -> Self {
         Self { by_second: Some(aggregation), ..self }
+    }
+
+    /// The parts if both groups have measured all of them, and otherwise none.
+    pub(super) fn measured_parts(&self, groups: [&RunGroup<'_>; 2]) -> &[Self] {
+        let is_measured =
+            |part: &Self| groups.iter().all(|group| !group.samples(part.select).is_empty());
+        if self.parts.iter().all(is_measured) { self.parts } else { &[] }
     }
 
     /// This metric's part of [`ALPHA`] in one of `row_count` rows: a weighted Bonferroni correction.

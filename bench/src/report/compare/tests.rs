@@ -535,4 +535,7 @@ fn a_median_that_jumps_from_the_reads_to_the_writes_is_no_regression() {
     let regression_count = |second| Diff::between(&mixed(200, 150), &second).worse_by(0.05).count();
     assert_eq!(regression_count(mixed(700, 150)), 0);
     assert_eq!(regression_count(mixed(700, 600)), 1);
+    let diff = Diff::between(&mixed(700, 150), &mixed(700, 600));
+    let losses: Vec<_> = diff.worse_by(0.05).map(|change| (change.metric, change.loss)).collect();
+    assert_eq!(losses, [("read p50", 3.0)], "the mixed median hides this loss");
 }
