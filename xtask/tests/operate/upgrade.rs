@@ -40,6 +40,7 @@ const RELEASE_0_1_0: &str = "af6d793";
 const RELEASE_0_1_1: &str = "50a78a12";
 const RELEASE_0_1_2: &str = "dc93a47b";
 const RELEASE_0_1_3: &str = "baf1f903";
+const RELEASE_0_1_4: &str = "4e41c6bd";
 
 /// The release's binary, if there is one.
 fn released_binary() -> Option<&'static Path> {
@@ -47,7 +48,8 @@ fn released_binary() -> Option<&'static Path> {
     let program = RELEASED_PROGRAM.get_or_init(|| {
         let configured_value = env::var_os("RELEASED_XTASK")?;
         Some(match configured_value.to_str() {
-            Some("build" | "build-0.1.3") => build_release(RELEASE_0_1_3),
+            Some("build" | "build-0.1.4") => build_release(RELEASE_0_1_4),
+            Some("build-0.1.3") => build_release(RELEASE_0_1_3),
             Some("build-0.1.2") => build_release(RELEASE_0_1_2),
             Some("build-0.1.1") => build_release(RELEASE_0_1_1),
             Some("build-0.1.0") => build_release(RELEASE_0_1_0),
