@@ -4,9 +4,8 @@
 
 use crate::{
     acceptor::send_response,
-    candidate_watch::PrepareResponse,
-    deferred::Deferred,
-    group::Configuration,
+    extensions::group::Configuration,
+    flow::{candidate_watch::PrepareResponse, deferred::Deferred},
     leader::Leader,
     message::{Message, Page},
     node::{MultiPaxos, Role},

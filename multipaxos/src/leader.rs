@@ -1,15 +1,12 @@
 //! The leader: recovering slots, proposing, and counting acceptances [Lamport01 §3].
 
 use crate::{
-    lease::Lease,
+    extensions::{lease::Lease, read::Reads, transfer::LeadershipTransfer},
+    flow::{requests::reject, window::Window},
     message::Message,
     node::{MultiPaxos, Role},
     promises::Promises,
-    read::Reads,
     record::Record,
-    requests::reject,
-    transfer::LeadershipTransfer,
-    window::Window,
 };
 use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
 use consensus_core::{

@@ -223,46 +223,29 @@ macro_rules! planted {
 }
 
 mod acceptor;
-mod algorithm;
-mod candidate_watch;
 mod compat;
 mod config;
-mod deferred;
 mod election;
-mod group;
-mod heartbeat;
-mod identity;
-mod invariant;
+mod extensions;
+mod flow;
+mod harness;
 mod leader;
-mod lease;
 mod message;
-mod named_options;
 mod node;
 mod promises;
-mod quiescence;
-mod read;
-mod readmission;
-mod reclaim;
-mod reconfigure;
 mod record;
 mod recovery;
 mod replica;
-mod requests;
-mod settings_check;
 mod slots;
-mod snapshot;
-mod status;
-mod transfer;
-mod window;
 
 #[cfg(feature = "faults")]
 pub use config::PlantedBug;
 pub use config::{Config, ConfigError, Options};
-pub use invariant::MultiPaxosInvariants;
+pub use extensions::status::{Peer, Role, Status};
+pub use harness::invariant::MultiPaxosInvariants;
 pub use message::{Message, Page};
 pub use node::{MultiPaxos, Timer};
 pub use record::Record;
-pub use status::{Peer, Role, Status};
 
 #[cfg(feature = "faults")]
 #[allow(deprecated)]

@@ -1,6 +1,6 @@
 //! The messages between nodes.
 
-use crate::settings_check;
+use crate::extensions::settings_check;
 use alloc::{boxed::Box, vec::Vec};
 use consensus_core::{Ballot, DecodeError, Decoder, Field, Index, codec, log::Run, rest};
 use core::fmt;

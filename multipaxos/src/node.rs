@@ -1,8 +1,14 @@
 //! The node's state, and the dispatch of inputs to handlers.
 
 use crate::{
-    config::Config, group::MembershipHistory, heartbeat::HeartbeatState, leader::Leader,
-    message::Message, promises::Promises, record::Record, slots::Slots, status::Status,
+    config::Config,
+    extensions::{group::MembershipHistory, status::Status},
+    flow::heartbeat::HeartbeatState,
+    leader::Leader,
+    message::Message,
+    promises::Promises,
+    record::Record,
+    slots::Slots,
 };
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use consensus_core::{
@@ -47,7 +53,7 @@ pub struct MultiPaxos {
     /// The newest snapshot.
     pub(crate) snapshot: Option<Box<Manifest>>,
     /// The positions of this state in the write-ahead log.
-    pub(crate) wal_marks: IgnoredInEq<crate::reclaim::WalMarks>,
+    pub(crate) wal_marks: IgnoredInEq<crate::extensions::reclaim::WalMarks>,
 
     // Volatile: the replica.
     /// The memberships chosen up to `chosen_index`. Shared between the clones that a model checker makes.
@@ -69,7 +75,7 @@ pub struct MultiPaxos {
     pub(crate) handover_index: Option<Index>,
     /// The last membership entry that this node proposed.
     pub(crate) own_membership_index: Index,
-    pub(crate) snapshot_transfers: Vec<crate::snapshot::SnapshotTransfer>,
+    pub(crate) snapshot_transfers: Vec<crate::extensions::snapshot::SnapshotTransfer>,
     /// Invariant: base ≤ delivered ≤ chosen ≤ last slot held.
     pub(crate) chosen_index: Index,
     /// Highest slot delivered to the application.
@@ -83,11 +89,11 @@ pub struct MultiPaxos {
     /// The highest chosen index that a peer has reported beyond this node's, and that peer.
     pub(crate) peer_ahead: (Index, NodeId),
     pub(crate) catch_up: crate::replica::CatchUp,
-    pub(crate) deferred_requests: Vec<(NodeId, crate::deferred::Deferred)>,
+    pub(crate) deferred_requests: Vec<(NodeId, crate::flow::deferred::Deferred)>,
     /// Slots accepted in this batch that are not acknowledged to the leader yet.
     pub(crate) pending_ack: Option<(Index, Index)>,
     /// The last lease that this node granted, unless it has promised another ballot since.
-    pub(crate) lease_grant: Option<crate::lease::Grant>,
+    pub(crate) lease_grant: Option<crate::extensions::lease::Grant>,
 
     // Volatile: elections.
     /// Round zero of this incarnation's ballots.

@@ -1,7 +1,7 @@
 //! Phase 1 of one ballot: which acceptors have promised, and the values that they had accepted.
 
 use crate::{
-    group::{Configuration, MembershipHistory},
+    extensions::group::{Configuration, MembershipHistory},
     message::Page,
     slots::Slots,
 };

@@ -2,10 +2,9 @@
 
 use crate::{
     config::Config,
-    group::MembershipHistory,
-    heartbeat::HeartbeatState,
+    extensions::{group::MembershipHistory, reclaim::WalMarks},
+    flow::heartbeat::HeartbeatState,
     node::{MultiPaxos, Role},
-    reclaim::WalMarks,
     record::Record,
     slots::Slots,
 };

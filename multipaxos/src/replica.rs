@@ -1,7 +1,7 @@
 //! The replica role: delivers chosen entries in order, and fetches the missing ones.
 
 use crate::{
-    deferred::Deferred,
+    flow::deferred::Deferred,
     message::Message,
     node::{MultiPaxos, Role},
     record::Record,

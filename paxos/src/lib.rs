@@ -150,40 +150,31 @@ macro_rules! planted {
 }
 
 mod acceptor;
-mod algorithm;
-mod backoff;
 #[cfg(feature = "faults")]
 mod compat;
 mod config;
-mod give_up;
-mod invariant;
+mod extensions;
+mod flow;
+mod harness;
 mod learner;
 mod message;
-mod named_options;
 mod node;
 mod outcome;
 mod proposer;
-mod reader;
-mod reclaim;
 mod record;
-mod recovery;
-mod resend;
 mod slots;
-mod status;
-mod sticky;
-mod turns;
 
-pub use backoff::Backoff;
 #[cfg(feature = "faults")]
 pub use config::PlantedBug;
 pub use config::{Ballots, Config, ConfigError, GiveUp, Options};
-pub use invariant::PaxosInvariants;
+pub use extensions::status::{Refused, Status};
+#[cfg(feature = "faults")]
+pub use extensions::sticky::StickyBug;
+pub use flow::backoff::Backoff;
+pub use harness::invariant::PaxosInvariants;
 pub use message::{Acceptance, Message, ReadId};
 pub use node::{Paxos, Timer};
 pub use record::Record;
-pub use status::{Refused, Status};
-#[cfg(feature = "faults")]
-pub use sticky::StickyBug;
 
 #[cfg(feature = "faults")]
 #[allow(deprecated)]

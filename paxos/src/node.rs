@@ -2,13 +2,15 @@
 
 use crate::{
     Config, Message, Record,
+    extensions::{
+        reader::{Read, Report},
+        reclaim::ReclaimCursor,
+        status::{Counters, Status},
+        sticky::{PROBE_READ_NUMBER, StickyNegotiation},
+    },
+    flow::resend::{LOSS_PROBE_READ_NUMBER, LossDetector},
     proposer::{LocalResponse, Proposal},
-    reader::{Read, Report},
-    reclaim::ReclaimCursor,
-    resend::{LOSS_PROBE_READ_NUMBER, LossDetector},
     slots::{SlotId, Slots},
-    status::{Counters, Status},
-    sticky::{PROBE_READ_NUMBER, StickyNegotiation},
 };
 use alloc::{collections::VecDeque, vec::Vec};
 use consensus_core::{

@@ -30,7 +30,7 @@ pub(crate) const OWN_BALLOT_AUTHORITY: Early = Early::Authority(Lsn::ZERO);
 pub(crate) enum LocalResponse {
     Promise { slot: SlotId, version: Version, ballot: Ballot, accepted: Option<Acceptance> },
     Acceptance { slot: SlotId, version: Version, ballot: Ballot },
-    Report { read: crate::message::ReadId, report: crate::reader::Report },
+    Report { read: crate::message::ReadId, report: crate::extensions::reader::Report },
 }
 
 /// The phase of a proposal.

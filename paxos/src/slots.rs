@@ -2,7 +2,8 @@
 //! [`SlotId`]. Slots are never removed, because an acceptor never forgets a key.
 
 use crate::{
-    acceptor::Register, learner::LearnedValue, proposer::Proposal, sticky::RoundZeroClaim,
+    acceptor::Register, extensions::sticky::RoundZeroClaim, learner::LearnedValue,
+    proposer::Proposal,
 };
 use alloc::{boxed::Box, vec::Vec};
 use consensus_core::{

@@ -1,8 +1,8 @@
 //! Advancing the commit index, and reporting committed entries to the application.
 
 use crate::{
+    flow::progress::Progress,
     node::{Raft, Role},
-    progress::Progress,
     record::Record,
 };
 use consensus_core::{Early, Effects, Index, Joint, NodeId, contract::replicated_log::Event};

@@ -1,10 +1,10 @@
 //! Elections [Ongaro14 §3.4]: timeouts, pre-vote, votes, and becoming leader.
 
 use crate::{
+    extensions::read::LeaderReads,
+    flow::progress::Progress,
     message::Message,
     node::{Leader, Raft, Role, Timer},
-    progress::Progress,
-    read::LeaderReads,
     record::Record,
 };
 use alloc::{boxed::Box, vec, vec::Vec};

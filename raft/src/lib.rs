@@ -204,48 +204,34 @@ macro_rules! planted {
 macro_rules! planted_in_test {
     ($bug:ident) => {
         core::cfg_select! {
-            test => crate::progress_bugs::ProgressBug::$bug.is_planted(),
+            test => crate::harness::progress_bugs::ProgressBug::$bug.is_planted(),
             _ => false,
         }
     };
 }
 
-mod algorithm;
 mod commit;
 mod compat;
 mod config;
 mod election;
-mod identity;
-mod invariant;
-mod loss;
-mod membership;
+mod extensions;
+mod flow;
+mod harness;
 mod message;
-mod named_options;
 mod node;
-#[cfg(feature = "faults")]
-mod planted_bug;
-mod progress;
-#[cfg(test)]
-mod progress_bugs;
-mod quiescence;
-mod read;
-mod reclaim;
 mod record;
 mod recovery;
 mod replication;
-mod snapshot;
-mod status;
-mod transfer;
 
-pub use algorithm::Options;
 pub use config::{Config, ConfigError};
-pub use invariant::RaftInvariants;
+pub use extensions::status::{Peer, Role, Status};
+pub use harness::algorithm::Options;
+pub use harness::invariant::RaftInvariants;
+#[cfg(feature = "faults")]
+pub use harness::planted_bug::PlantedBug;
 pub use message::Message;
 pub use node::{Raft, Timer};
-#[cfg(feature = "faults")]
-pub use planted_bug::PlantedBug;
 pub use record::Record;
-pub use status::{Peer, Role, Status};
 
 #[cfg(feature = "faults")]
 #[allow(deprecated)]

@@ -2,11 +2,13 @@
 
 use crate::{
     config::Config,
+    extensions::{
+        read::{ForwardedReads, LeaderReads},
+        status::{Role as RoleStatus, Status},
+    },
+    flow::progress::Progress,
     message::Message,
-    progress::Progress,
-    read::{ForwardedReads, LeaderReads},
     record::Record,
-    status::{Role as RoleStatus, Status},
 };
 use alloc::{boxed::Box, vec::Vec};
 use consensus_core::{
@@ -59,7 +61,7 @@ pub(crate) struct Leader {
     /// Quorum checks since the last local disk write.
     pub(crate) idle_check_count: u8,
     /// The pending leadership transfer.
-    pub(crate) transfer: Option<crate::transfer::LeadershipTransfer>,
+    pub(crate) transfer: Option<crate::extensions::transfer::LeadershipTransfer>,
     /// The leader is no longer a voter. It commits the entries that it has accepted, and accepts no
     /// new ones.
     pub(crate) is_leaving: bool,
@@ -116,7 +118,7 @@ pub struct Raft {
     pub(crate) leader_commit: Index,
     /// An acknowledgement to the leader is due.
     pub(crate) must_acknowledge: bool,
-    pub(crate) members: crate::membership::MembershipHistory,
+    pub(crate) members: crate::extensions::membership::MembershipHistory,
     /// `None` if the driver has not supplied this node's disk ID.
     pub(crate) own_disk: IgnoredInEq<Option<OwnDisk>>,
     /// Reads forwarded to the leader.
@@ -132,7 +134,7 @@ pub struct Raft {
     /// The record on which the disk hung while this node led. It does not campaign until that
     /// record is durable.
     pub(crate) stalled_write: Option<Since>,
-    pub(crate) wal_positions: IgnoredInEq<crate::reclaim::WalPositions>,
+    pub(crate) wal_positions: IgnoredInEq<crate::extensions::reclaim::WalPositions>,
     /// Idle heartbeats after which a leader offers to quiesce. `None` disables quiescence.
     pub(crate) quiesce_after_heartbeats: Option<u8>,
     /// On a quiesced follower: the newest round whose offer it accepted.

@@ -2,10 +2,8 @@
 
 use crate::{
     config::Config,
-    membership::MembershipHistory,
+    extensions::{membership::MembershipHistory, read::ForwardedReads, reclaim::WalPositions},
     node::{Raft, Role, StaticConfig},
-    read::ForwardedReads,
-    reclaim::WalPositions,
     record::Record,
 };
 use alloc::boxed::Box;

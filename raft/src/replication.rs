@@ -1,9 +1,9 @@
 //! Log replication [Ongaro14 §3.5]: appends, acknowledgements and conflict resolution.
 
 use crate::{
+    flow::progress::Progress,
     message::Message,
     node::{Leader, Raft, Role, Timer},
-    progress::Progress,
     record::Record,
 };
 use alloc::vec::Vec;
@@ -144,7 +144,7 @@ impl Raft {
                         progress.resend_entry = Some(resend_index)
                     }
                     None => {
-                        crate::snapshot::send_snapshot(
+                        crate::extensions::snapshot::send_snapshot(
                             history_and_base,
                             progress,
                             term,
@@ -162,7 +162,7 @@ impl Raft {
                 }
                 let append_bytes_max = self.config.append_bytes_max.min(bytes_max);
                 if progress.next <= self.log.base() {
-                    crate::snapshot::send_snapshot(
+                    crate::extensions::snapshot::send_snapshot(
                         history_and_base,
                         progress,
                         term,

@@ -4,7 +4,7 @@
 use crate::{
     Config, Message, Record, ThreePhase, Timer,
     config::{backoff, initial_epoch},
-    garbage::OldestRecord,
+    extensions::garbage::OldestRecord,
 };
 use alloc::vec::Vec;
 use bytes::Bytes;

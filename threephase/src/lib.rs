@@ -190,35 +190,31 @@ macro_rules! planted {
     };
 }
 
-mod algorithm;
 #[cfg(feature = "faults")]
 mod compat;
 mod config;
 mod coordinator;
 mod election;
-mod garbage;
-mod greeting;
-mod invariant;
+mod extensions;
+mod flow;
+mod harness;
 mod message;
-mod named_options;
 mod node;
 mod participant;
 mod participant_state;
-mod queues;
 mod quorum_termination;
 mod record;
 mod recovery;
-mod status;
 mod termination;
 
 #[cfg(feature = "faults")]
 pub use config::PlantedBug;
 pub use config::{Config, ConfigError, Mode, Options};
-pub use invariant::ThreePhaseInvariants;
+pub use extensions::status::{Refused, Status};
+pub use harness::invariant::ThreePhaseInvariants;
 pub use message::{Epoch, Message, Stage};
 pub use node::{ThreePhase, Timer};
 pub use record::Record;
-pub use status::{Refused, Status};
 
 #[cfg(feature = "faults")]
 #[allow(deprecated)]

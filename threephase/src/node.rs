@@ -3,9 +3,9 @@
 use crate::{
     Config, Message, Record,
     coordinator::Coordinator,
+    extensions::status::{Counters, Status},
+    flow::queues::PeerProgress,
     participant_state::Participant,
-    queues::PeerProgress,
-    status::{Counters, Status},
 };
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use consensus_core::{

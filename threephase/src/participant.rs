@@ -4,7 +4,7 @@ use crate::{
     Epoch, Message, Record, ThreePhase, Timer,
     config::{backoff, initial_epoch},
     coordinator::reason_for_participant_decision,
-    garbage::OldestRecord,
+    extensions::garbage::OldestRecord,
     participant_state::{Participant, ParticipantTransaction, RedoEntry, State},
     record::{is_read_only, read_only_redo, resource_redo},
 };

@@ -1,7 +1,8 @@
 //! The participant's state: its part in each transaction, and the set of in-doubt transactions.
 
 use crate::{
-    Epoch, config::initial_epoch, election::Election, garbage::OldestRecord, record::is_read_only,
+    Epoch, config::initial_epoch, election::Election, extensions::garbage::OldestRecord,
+    record::is_read_only,
 };
 use alloc::{
     boxed::Box,

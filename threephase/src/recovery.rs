@@ -3,7 +3,7 @@
 use crate::{
     Message, Record, ThreePhase,
     coordinator::LiveTransaction,
-    garbage::OldestRecord,
+    extensions::garbage::OldestRecord,
     participant_state::{ParticipantTransaction, RedoEntry, State},
     record::is_read_only,
 };

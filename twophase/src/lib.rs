@@ -270,29 +270,23 @@ macro_rules! planted {
     };
 }
 
-mod algorithm;
 #[cfg(feature = "faults")]
 mod compat;
 mod config;
 mod coordinator;
-#[cfg(any(feature = "postgres", feature = "mysql"))]
-mod database;
-mod garbage;
-mod invariant;
+mod extensions;
+mod flow;
+mod harness;
 mod message;
 #[cfg(feature = "mysql")]
 pub mod mysql;
-mod named_options;
 mod node;
-mod one_phase;
 mod participant;
 mod participant_state;
 #[cfg(feature = "postgres")]
 pub mod postgres;
 mod record;
 mod recovery;
-mod replicated;
-mod status;
 mod termination;
 
 #[cfg(feature = "faults")]
@@ -301,12 +295,12 @@ pub use compat::Fault;
 #[cfg(feature = "faults")]
 pub use config::PlantedBug;
 pub use config::{Config, ConfigError, Options, Presumption};
-pub use invariant::TwoPhaseInvariants;
+pub use extensions::replicated::{ReplicatedCoordinator, ReplicatedTwoPhase};
+pub use extensions::status::{Refused, Status};
+pub use harness::invariant::TwoPhaseInvariants;
 pub use message::{Ballot, Message};
 pub use node::{Timer, TwoPhase};
 pub use record::Record;
-pub use replicated::{ReplicatedCoordinator, ReplicatedTwoPhase};
-pub use status::{Refused, Status};
 
 // With these, a program needs no other dependency.
 #[doc(no_inline)]

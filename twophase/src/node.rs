@@ -3,8 +3,8 @@
 use crate::{
     Config, Message, Record,
     coordinator::Coordinator,
+    extensions::status::{Counters, Status},
     participant_state::Participant,
-    status::{Counters, Status},
 };
 use alloc::collections::{BTreeMap, VecDeque};
 use consensus_core::{

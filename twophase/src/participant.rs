@@ -2,7 +2,7 @@
 
 use crate::{
     Ballot, Message, Presumption, Record, Timer, TwoPhase,
-    garbage::OldestRecord,
+    extensions::garbage::OldestRecord,
     message::{BUSY_REASON, NO_INCARNATION},
     participant_state::{InDoubtState, Participant, ParticipantTransaction, RedoEntry, State},
     record::{is_read_only, read_only_redo, resource_redo},

@@ -1,6 +1,6 @@
 //! The participant's state: its part in each transaction, and the set of in-doubt transactions.
 
-use crate::{Presumption, garbage::OldestRecord, record::is_read_only};
+use crate::{Presumption, extensions::garbage::OldestRecord, record::is_read_only};
 use alloc::{
     collections::{BTreeMap, BTreeSet},
     vec::Vec,

@@ -2,8 +2,9 @@
 
 use crate::{
     Message, Presumption, Record, TwoPhase,
-    coordinator::{LiveTransaction, Phase, Wait},
-    garbage::OldestRecord,
+    coordinator::{LiveTransaction, Phase},
+    extensions::garbage::OldestRecord,
+    flow::resend::Wait,
     participant_state::{InDoubtState, Participant, ParticipantTransaction, RedoEntry, State},
     record::is_read_only,
 };

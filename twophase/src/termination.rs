@@ -5,7 +5,7 @@ use crate::{
     Message, Presumption, Record, Timer, TwoPhase,
     config::{backlog_doublings, backoff},
     coordinator::transaction_lower_bound,
-    garbage::OldestRecord,
+    extensions::garbage::OldestRecord,
     participant::next_commit_order,
     participant_state::{ParticipantTransaction, RedoEntry, State},
     record::is_read_only,

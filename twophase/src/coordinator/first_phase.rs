@@ -3,7 +3,7 @@
 use super::{Coordinator, LiveTransaction, Phase, Wait};
 use crate::{
     Ballot, Config, Message, Presumption, Record, TwoPhase,
-    garbage::OldestRecord,
+    extensions::garbage::OldestRecord,
     message::{BUSY_REASON, RESTARTED_REASON},
 };
 use alloc::{vec, vec::Vec};
@@ -53,7 +53,7 @@ fn rejection_reason(
 
 impl LiveTransaction {
     /// Sends a `Prepare` to another node. Reminders take the same path, so they never overtake work.
-    pub(super) fn send_prepare(
+    pub(crate) fn send_prepare(
         &self,
         to: NodeId,
         message: Message,
@@ -103,7 +103,7 @@ impl TwoPhase {
     }
 
     /// Asks all participants to prepare, once the current incarnation of each is known.
-    pub(super) fn start_prepare(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
+    pub(crate) fn start_prepare(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
         let Some(live_transaction) = self.coordinator.live.get_mut(&transaction) else {
             return;
         };
@@ -151,7 +151,7 @@ impl TwoPhase {
     }
 
     /// Sends `Prepare` to the participants that have not voted, or only to `sole_recipient`.
-    pub(super) fn send_prepares(
+    pub(crate) fn send_prepares(
         &mut self,
         transaction: Transaction,
         sole_recipient: Option<NodeId>,

@@ -3,12 +3,13 @@
 mod first_phase;
 mod inquiry;
 mod one_phase;
-mod resend;
 mod second_phase;
 
-pub(crate) use resend::Wait;
-
-use crate::{Presumption, garbage::OldestRecord};
+use crate::{
+    Presumption,
+    extensions::garbage::OldestRecord,
+    flow::resend::{ParticipantProgress, Wait},
+};
 use alloc::{collections::BTreeSet, vec::Vec};
 use bytes::Bytes;
 use consensus_core::{
@@ -16,7 +17,6 @@ use consensus_core::{
     contract::atomic_commit::{AbortReason, Outcome, Transaction},
     sorted::{NodeSet, SequenceMap, SortedMap},
 };
-use resend::ParticipantProgress;
 
 /// The state of the coordinator role.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -28,8 +28,8 @@ pub(crate) struct Coordinator {
     /// Outcomes of finished transactions, retained only for client inquiries.
     pub(crate) retained_outcomes: SequenceMap<Transaction, (Outcome, AbortReason)>,
     /// The unanswered reminders of the transactions that wait for votes, by recipient.
-    reminders: BTreeSet<(NodeId, Transaction)>,
-    progress: IgnoredInEq<SortedMap<NodeId, ParticipantProgress>>,
+    pub(crate) reminders: BTreeSet<(NodeId, Transaction)>,
+    pub(crate) progress: IgnoredInEq<SortedMap<NodeId, ParticipantProgress>>,
 }
 
 /// A transaction that the coordinator has not forgotten yet.
@@ -94,7 +94,7 @@ impl Coordinator {
         }
     }
 
-    fn has_begun(&self, transaction: Transaction) -> bool {
+    pub(crate) fn has_begun(&self, transaction: Transaction) -> bool {
         transaction.coordinator == self.newest_transaction.coordinator
             && transaction <= self.newest_transaction
     }

@@ -9,7 +9,7 @@ use consensus_core::{
 };
 
 impl TwoPhase {
-    pub(super) fn delegate(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
+    pub(crate) fn delegate(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
         let oldest_live = self.coordinator.oldest_live();
         if let Some(live_transaction) = self.coordinator.live.get_mut(&transaction)
             && let Phase::Delegated { to, boot, work } = &live_transaction.phase

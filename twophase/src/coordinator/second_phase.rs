@@ -15,7 +15,7 @@ use consensus_core::{
 
 impl TwoPhase {
     /// Aborts before any `Prepare` was sent, so only the client must be notified.
-    pub(super) fn abort_before_prepare(
+    pub(crate) fn abort_before_prepare(
         &mut self,
         transaction: Transaction,
         reason: AbortReason,
@@ -26,7 +26,7 @@ impl TwoPhase {
         self.forget(transaction, Outcome::Abort, reason);
     }
 
-    pub(super) fn decide(
+    pub(crate) fn decide(
         &mut self,
         transaction: Transaction,
         outcome: Outcome,

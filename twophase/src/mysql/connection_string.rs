@@ -1,6 +1,6 @@
 //! URLs with the TLS parameters of MySQL's own clients.
 
-use crate::database::connection_string::{
+use crate::extensions::database::connection_string::{
     ClientFiles, ConnectionStringError, certificate_remedy, extract_url_parameters,
     invalid_string_error, is_utf8, read_roots,
 };

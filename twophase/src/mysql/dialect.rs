@@ -6,7 +6,7 @@ use super::{
     describe_error,
     session::{Backend, NO_ROW_LIMIT, Session, State, convert_rows, wait_timeout_seconds},
 };
-use crate::database::{
+use crate::extensions::database::{
     Dialect, FinishResponse, HAS_ROW, Preparation, TransactionNames, claim_idle_timeout,
 };
 use bytes::Bytes;

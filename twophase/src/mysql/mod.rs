@@ -55,12 +55,14 @@ mod dialect;
 mod resource;
 mod session;
 
-pub use crate::database::{ConnectionStringError, Discrepancy, Prepared, Refusal, Unsettled};
+pub use crate::extensions::database::{
+    ConnectionStringError, Discrepancy, Prepared, Refusal, Unsettled,
+};
 pub use connection_string::parse;
 pub use mysql_async::Opts;
 pub use resource::{Mysql, Watch};
 
-use crate::database::Limits;
+use crate::extensions::database::Limits;
 use bytes::Bytes;
 #[cfg(doc)]
 use consensus_core::service::external::Resource;

@@ -1,7 +1,7 @@
 //! The resource of a MariaDB or MySQL participant: its constructor, and the operators' `Watch`.
 
 use super::{MysqlError, Perform, Refusal, Settings, dialect::MySql, session::Session};
-use crate::database::{BoxFuture, Participation, Work, public_api};
+use crate::extensions::database::{BoxFuture, Participation, Work, public_api};
 use bytes::Bytes;
 use std::{boxed::Box, sync::Arc};
 

@@ -4,7 +4,7 @@ use super::{
     describe_error, libpq,
     tls::{Roots, Tls},
 };
-use crate::database::connection_string::{
+use crate::extensions::database::connection_string::{
     ClientFiles, ConnectionStringError, extract_url_parameters, invalid_string_error,
 };
 use std::{

@@ -14,7 +14,7 @@ use super::{
         required_column, session_settings_sql, text_parameter, timeout_millis,
     },
 };
-use crate::database::{
+use crate::extensions::database::{
     Dialect, FinishResponse, HAS_ROW, Preparation, TransactionNames, claim_idle_timeout,
 };
 use bytes::Bytes;

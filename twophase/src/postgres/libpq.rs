@@ -2,7 +2,9 @@
 //! from those that select certificates.
 
 use super::hosts::without_host;
-use crate::database::connection_string::{ConnectionStringError, invalid_string_error, is_utf8};
+use crate::extensions::database::connection_string::{
+    ConnectionStringError, invalid_string_error, is_utf8,
+};
 use core::{str::FromStr, time::Duration};
 use std::{format, string::String, vec::Vec};
 use tokio_postgres::{

@@ -6,7 +6,7 @@ use super::{
     dialect::PostgreSql,
     session::{SERVER_IDENTITY_SQL, Session, text_parameter},
 };
-use crate::database::HAS_ROW;
+use crate::extensions::database::HAS_ROW;
 use bytes::Bytes;
 use consensus_core::contract::atomic_commit::Outcome;
 use std::{

@@ -66,12 +66,14 @@ mod self_signed;
 mod session;
 mod tls;
 
-pub use crate::database::{ConnectionStringError, Discrepancy, Prepared, Refusal, Unsettled};
+pub use crate::extensions::database::{
+    ConnectionStringError, Discrepancy, Prepared, Refusal, Unsettled,
+};
 pub use connection_string::parse;
 pub use resource::{Postgres, Watch};
 pub use tls::Tls;
 
-use crate::database::Limits;
+use crate::extensions::database::Limits;
 
 use bytes::Bytes;
 #[cfg(doc)]

@@ -5,7 +5,7 @@ use super::{
     dialect::PostgreSql,
     session::{Connector, Session},
 };
-use crate::database::{BoxFuture, Participation, Work, public_api};
+use crate::extensions::database::{BoxFuture, Participation, Work, public_api};
 use bytes::Bytes;
 use consensus_core::{NodeId, contract::atomic_commit::Transaction};
 use std::{boxed::Box, sync::Arc, vec::Vec};

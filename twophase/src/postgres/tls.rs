@@ -1,7 +1,7 @@
 //! A TLS connector with libpq's levels of verification.
 
 use super::self_signed::SelfSigned;
-use crate::database::connection_string::{
+use crate::extensions::database::connection_string::{
     ClientFiles, ConnectionStringError, certificate_remedy, invalid_string_error,
     read_certificates, read_roots, unusable_file_error,
 };

@@ -93,7 +93,7 @@ fn every_page_that_a_file_names_exists() {
 
 #[test]
 fn every_page_with_rust_samples_is_a_doc_test() {
-    let include_files = ["net-quic/src/manual.rs", "twophase/src/database/manual.rs"];
+    let include_files = ["net-quic/src/manual.rs", "twophase/src/extensions/database/manual.rs"];
     let included_pages = include_files
         .map(|include_file| fs::read_to_string(root().join(include_file)).expect(include_file))
         .concat();

@@ -1,0 +1,308 @@
+//! Snapshots: the protocol exchanges manifests, the drivers move the bytes.
+
+use crate::{
+    extensions::group::MembershipHistory,
+    node::{MultiPaxos, Role},
+    record::Record,
+};
+use alloc::{boxed::Box, sync::Arc};
+use consensus_core::{
+    Ballot, Effects, Index, NodeId,
+    contract::replicated_log::{Event, Manifest, Membership, SnapshotId},
+};
+
+/// Heartbeat rounds without progress after which a snapshot is requested again, if the receiver
+/// still needs it. This does not disturb a transfer that is merely stalled.
+const RETRY_AFTER_ROUNDS: u16 = 20;
+/// Rounds without progress after which a newer snapshot may replace the one in transfer. Ten
+/// minutes by default, so that a receiver resumes after a shorter outage. The log retained
+/// meanwhile is bounded in bytes.
+const ABANDON_AFTER_ROUNDS: u16 = 12_000;
+/// Rounds without progress after which the slots retained for a transfer may be reclaimed. All
+/// groups of a node share one write-ahead log, while the byte bound is per group.
+const RECLAIM_AFTER_ROUNDS: u16 = 300;
+/// A receiver makes no progress while its application restores the snapshot. Its log is therefore
+/// retained for [`RECLAIM_AFTER_ROUNDS`] more rounds for every so many bytes of the snapshot.
+const RESTORE_BYTES_PER_PERIOD: u64 = 64 << 20;
+
+/// A log of up to this many bytes is always retained for a snapshot's receiver.
+const RETAINED_BYTES_MIN: usize = 16 << 20;
+
+/// An outgoing snapshot transfer. Switching to a newer snapshot would waste the part that has
+/// already arrived.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(crate) struct SnapshotTransfer {
+    pub(crate) to: NodeId,
+    manifest: Box<Manifest>,
+    /// The highest offset that has arrived.
+    received_bytes: u64,
+    /// The value of `received_bytes` at the last failure.
+    bytes_at_last_failure: u64,
+    /// The receiver's chosen index, once it has installed the snapshot. It now needs the following
+    /// slots, or it would be sent another snapshot.
+    receiver_chosen: Option<Index>,
+    /// The transfer has or may have failed, and restarts when the receiver next asks.
+    needs_send: bool,
+    /// Heartbeat rounds without progress: in bytes before the installation, in slots after it.
+    stalled_rounds: u16,
+}
+
+impl MultiPaxos {
+    /// Asks the driver to send the newest snapshot, unless a transfer is in progress: under steady
+    /// writes, always switching to the newest would never finish. Returns the snapshot's last slot,
+    /// or `None` if there is no snapshot.
+    pub(crate) fn send_snapshot(
+        &mut self,
+        to: NodeId,
+        effects: &mut Effects<Self>,
+    ) -> Option<Index> {
+        let base_slot = self.slots.base();
+        // A snapshot is useless once the slots that follow it are trimmed.
+        self.snapshot_transfers
+            .retain(|transfer| transfer.to != to || transfer.manifest.index >= base_slot);
+        // Nothing of a checkpoint is in flight, so the newest snapshot can take its place.
+        let newest_id = self.snapshot.as_ref().map(|manifest| manifest.id);
+        self.snapshot_transfers.retain(|transfer| {
+            let id = transfer.manifest.id;
+            transfer.to != to || !id.is_checkpoint() || Some(id) == newest_id
+        });
+        let existing_position =
+            self.snapshot_transfers.iter().position(|transfer| transfer.to == to);
+        let position = match existing_position {
+            Some(position) => position,
+            None => {
+                self.snapshot_transfers.push(SnapshotTransfer {
+                    to,
+                    manifest: self.snapshot.clone()?,
+                    received_bytes: 0,
+                    bytes_at_last_failure: 0,
+                    receiver_chosen: None,
+                    needs_send: true,
+                    stalled_rounds: 0,
+                });
+                self.snapshot_transfers.len() - 1
+            }
+        };
+        let transfer = &mut self.snapshot_transfers[position];
+        if core::mem::take(&mut transfer.needs_send) {
+            let manifest = transfer.manifest.clone();
+            effects.emit(Event::SendSnapshot { to, manifest });
+        }
+        Some(transfer.manifest.index)
+    }
+
+    /// Lowers `covered_index` to retain the slots that follow a snapshot in transfer, until its receiver
+    /// has caught up.
+    fn trim_limit_for_transfers(&self, covered_index: Index, stall_period_rounds: u16) -> Index {
+        let active_transfers = self.snapshot_transfers.iter().filter(|transfer| {
+            u64::from(transfer.stalled_rounds / stall_period_rounds)
+                <= transfer.manifest.size / RESTORE_BYTES_PER_PERIOD
+        });
+        let retention_needs = active_transfers.map(|transfer| {
+            let receiver_index = transfer.receiver_chosen.unwrap_or(transfer.manifest.index);
+            (receiver_index, transfer.manifest.size)
+        });
+        // Retention is bounded, so that a slow receiver cannot fill the disk. Once the first slots after the
+        // snapshot are trimmed, the others are useless to the receiver.
+        let is_retained = |(receiver_index, snapshot_bytes): &(Index, u64)| {
+            let snapshot_bytes = usize::try_from(*snapshot_bytes).unwrap_or(usize::MAX);
+            let bytes_max = self.config.options.keep_bytes.saturating_mul(4);
+            *receiver_index >= self.slots.base()
+                && self.slots.bytes() <= bytes_max.max(snapshot_bytes).max(RETAINED_BYTES_MIN)
+        };
+        retention_needs
+            .filter(is_retained)
+            .map(|(receiver_index, _)| receiver_index)
+            .fold(covered_index, Index::min)
+    }
+
+    /// Frees log space: trims slots that a snapshot covers and that were retained only to spare
+    /// lagging replicas a snapshot transfer.
+    pub(crate) fn trim_through(&mut self, last_slot: Index) {
+        let Some(manifest) = &self.snapshot else {
+            return;
+        };
+        let (covered_index, snapshot_epoch) = (manifest.index, manifest.epoch);
+        let trim_through =
+            self.trim_limit_for_transfers(covered_index.min(last_slot), RECLAIM_AFTER_ROUNDS);
+        let epoch = if trim_through == covered_index {
+            Some(snapshot_epoch)
+        } else {
+            self.slots.epoch(trim_through)
+        };
+        if let Some(epoch) = epoch {
+            self.slots.compact(trim_through, epoch);
+        }
+    }
+
+    /// Whether a snapshot is being sent to `node`.
+    pub(crate) fn is_sending_to(&self, node: NodeId) -> bool {
+        let mut transfers = self.snapshot_transfers.iter();
+        transfers.any(|transfer| transfer.to == node && transfer.receiver_chosen.is_none())
+    }
+
+    /// Updates the transfers at the end of a heartbeat round, and marks stalled ones for a retry.
+    /// `round_start_chosen` is the chosen index at the start of the round.
+    pub(crate) fn tick_snapshot_transfers(&mut self, round_start_chosen: Index) {
+        let heartbeats = &self.heartbeats;
+        self.snapshot_transfers.retain_mut(|transfer| {
+            transfer.stalled_rounds += 1;
+            transfer.needs_send |= transfer.stalled_rounds.is_multiple_of(RETRY_AFTER_ROUNDS);
+            let receiver_chosen = heartbeats.recent_chosen_index(transfer.to);
+            let receiver_chosen = receiver_chosen
+                .filter(|receiver_chosen| *receiver_chosen >= transfer.manifest.index);
+            if receiver_chosen > transfer.receiver_chosen {
+                (transfer.receiver_chosen, transfer.stalled_rounds) = (receiver_chosen, 0);
+            }
+            transfer.stalled_rounds < ABANDON_AFTER_ROUNDS
+                && transfer
+                    .receiver_chosen
+                    .is_none_or(|receiver_chosen| receiver_chosen < round_start_chosen)
+        });
+    }
+
+    /// Records that a transfer to or from `peer` has reached offset `received_bytes`.
+    pub(crate) fn on_snapshot_progress(
+        &mut self,
+        peer: NodeId,
+        id: SnapshotId,
+        received_bytes: u64,
+    ) {
+        for transfer in self.snapshot_transfers.iter_mut().filter(|s| s.to == peer) {
+            transfer.stalled_rounds = 0;
+            if transfer.manifest.id == id {
+                transfer.received_bytes = transfer.received_bytes.max(received_bytes);
+            }
+        }
+    }
+
+    /// Abandons the snapshot if the transfer got no further than at its previous failure. The file
+    /// may be missing or corrupt here, or too large for the receiver.
+    pub(crate) fn on_snapshot_failed(&mut self, peer: NodeId) {
+        self.snapshot_transfers.retain_mut(|transfer| {
+            if transfer.to != peer {
+                return true;
+            }
+            transfer.needs_send = true;
+            let previous_bytes =
+                core::mem::replace(&mut transfer.bytes_at_last_failure, transfer.received_bytes);
+            transfer.receiver_chosen.is_some() || transfer.received_bytes > previous_bytes
+        });
+    }
+
+    pub(crate) fn on_snapshot_sent(&mut self, _through: Index) {
+        self.heartbeats.heard_from_leader |= self.leader_ballot != Ballot::ZERO;
+    }
+
+    /// A local snapshot is complete and durable, so the slots that it covers may be trimmed.
+    pub(crate) fn on_snapshot_taken(
+        &mut self,
+        mut manifest: Box<Manifest>,
+        effects: &mut Effects<Self>,
+    ) {
+        if let Some(checkpoint) = self.snapshot.as_mut().filter(|m| manifest.completes(m)) {
+            (checkpoint.id, checkpoint.size) = (manifest.id, manifest.size);
+            let manifest = checkpoint.clone();
+            effects.persist(Record::Snapshot { manifest });
+            return self.send_awaited_snapshot(effects);
+        }
+        let snapshot_index = self.snapshot.as_ref().map_or(Index::ZERO, |m| m.index);
+        if manifest.index <= snapshot_index.max(self.slots.base())
+            || manifest.index > self.delivered_index
+        {
+            return;
+        }
+        // A node that joined later is configured with some members to contact, and no entry holds the
+        // true initial membership. A replica that received this snapshot would decide by that guess.
+        if self.has_joined() && self.memberships.is_initial_after(manifest.index) {
+            return;
+        }
+        (manifest.members, manifest.coming) = self.memberships.as_of(manifest.index);
+        Arc::make_mut(&mut self.memberships).prune_history(manifest.index);
+        effects.persist(Record::Snapshot { manifest: manifest.clone() });
+        let trim_through = self.trimming_point(manifest.index);
+        if let Some(epoch) = self.slots.epoch(trim_through) {
+            self.slots.compact(trim_through, epoch);
+        }
+        let is_full_snapshot = !manifest.id.is_checkpoint();
+        self.snapshot = Some(manifest);
+        if is_full_snapshot {
+            self.send_awaited_snapshot(effects);
+        }
+    }
+
+    /// Sends the new full snapshot to the nodes for which there was only a checkpoint. Waiting for
+    /// their next request would let another checkpoint replace it first.
+    fn send_awaited_snapshot(&mut self, effects: &mut Effects<Self>) {
+        let awaits_snapshot = |transfer: &&SnapshotTransfer| {
+            transfer.manifest.id.is_checkpoint() && transfer.receiver_chosen.is_none()
+        };
+        while let Some(to) =
+            self.snapshot_transfers.iter().find(awaits_snapshot).map(|transfer| transfer.to)
+        {
+            self.send_snapshot(to, effects);
+        }
+    }
+
+    /// The last slot that may be trimmed: `covered_index`, minus the slots retained for slightly lagging
+    /// replicas.
+    fn trimming_point(&self, covered_index: Index) -> Index {
+        let covered_index = self.trim_limit_for_transfers(covered_index, ABANDON_AFTER_ROUNDS);
+        let Role::Leader(leader) = &self.role else {
+            return covered_index;
+        };
+        // A window counts chosen slots as accepted even if the peer lacks them, which only its
+        // heartbeat reports reveal. Include silent nodes, which may be restarting. Without elections
+        // there are no reports.
+        let has_heartbeats = self.config.options.elections;
+        let peer_indexes = leader.windows.iter().map(|window| match has_heartbeats {
+            true => window.holds_through(self.heartbeats.highest_reported_chosen(window.peer)),
+            false => window.accepted_through,
+        });
+        let slowest_peer_index = peer_indexes.min().unwrap_or(covered_index);
+        let mut trim_through = covered_index;
+        let mut kept_bytes = 0;
+        for accepted in
+            self.slots.runs().rev().skip_while(|accepted| accepted.run.first() > covered_index)
+        {
+            kept_bytes += accepted.run.payload_bytes();
+            if kept_bytes > self.config.options.keep_bytes
+                || slowest_peer_index >= accepted.run.last()
+            {
+                break;
+            }
+            trim_through = accepted.run.first().previous();
+        }
+        trim_through
+    }
+
+    /// Installs a received snapshot, which is complete, durable and verified. Later slots are kept,
+    /// because this node has accepted their values.
+    pub(crate) fn on_snapshot_received(
+        &mut self,
+        manifest: Box<Manifest>,
+        effects: &mut Effects<Self>,
+    ) {
+        if manifest.index <= self.chosen_index || matches!(self.role, Role::Leader(_)) {
+            return;
+        }
+        let listed_memberships = manifest.coming.iter().map(|(_, members)| members);
+        // Only a broken or hostile peer sends a snapshot of a group without a valid set of voters.
+        if !listed_memberships.chain([&manifest.members]).all(Membership::is_sound) {
+            return;
+        }
+        effects.persist(Record::Snapshot { manifest: manifest.clone() });
+        self.slots.compact(manifest.index, manifest.epoch);
+        (self.chosen_index, self.delivered_index) = (manifest.index, manifest.index);
+        self.memberships =
+            Arc::new(MembershipHistory::from_manifest(&manifest, &self.config.options));
+        (self.membership_changed, self.handover_index) = (true, None);
+        self.update_admission();
+        self.discard_stale_promises(None);
+        self.chosen_recorded = manifest.index;
+        self.snapshot = Some(manifest.clone());
+        // This event and all later ones wait for the disk, so the application never applies the
+        // next entry to the old state.
+        effects.emit(Event::Restore(manifest));
+    }
+}

@@ -1,0 +1,4 @@
+//! Flow control and failure detection: when to send, resend or give up.
+
+pub(crate) mod greeting;
+pub(crate) mod queues;

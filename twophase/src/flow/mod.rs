@@ -1,0 +1,3 @@
+//! Flow control and failure detection: when to send, resend or give up.
+
+pub(crate) mod resend;

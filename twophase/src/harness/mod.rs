@@ -1,0 +1,6 @@
+//! Adapters by which the simulator, the model checker, the benchmarks and the commands run the
+//! protocol.
+
+pub(crate) mod algorithm;
+pub(crate) mod invariant;
+pub(crate) mod named_options;
