@@ -1,6 +1,6 @@
 //! Election: phase 1 for the whole log. A candidate asks for promises, acceptors respond with the
-//! values they have accepted, and promises from a quorum make the candidate leader. `heartbeat.rs`
-//! decides which node campaigns.
+//! values they have accepted, and promises from a quorum make the candidate leader.
+//! `flow/heartbeat.rs` decides which node campaigns.
 
 use crate::{
     acceptor::send_response,

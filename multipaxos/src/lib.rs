@@ -11,6 +11,29 @@
 //! Every layer runs [`MultiPaxos`] and takes the same [`Options`]. Only authors of drivers and
 //! transports need [`Config`], [`Message`], [`Record`] and [`Protocol`].
 //!
+//! # The paper's rules in the code
+//!
+//! | rule | file in `src/` | functions |
+//! |---|---|---|
+//! | A node that reaches a quorum campaigns if it sees no leader [Ng23 §5] | `flow/heartbeat.rs` | `check_leader`, `on_campaign_due` |
+//! | Phase 1a, once for all slots: the candidate picks a higher ballot [Lamport01 §3] | `election.rs` | `campaign` |
+//! | Phase 1b: an acceptor promises unless it has promised a higher ballot, and reports its acceptances | `election.rs` | `on_prepare`, `send_promise` |
+//! | **Election**: a candidate with the promises of a phase 1 quorum becomes leader | `election.rs` | `on_promise`, `become_leader_if_elected` |
+//! | P2c: each slot takes the value of the highest reported ballot [Lamport01 §2.2] | `promises.rs` | `merge` |
+//! | The new leader proposes those values again, and fills the gaps with no-ops | `leader.rs` | `recover_slots` |
+//! | Phase 2a: the leader proposes commands in the next slots | `leader.rs` | `accept_proposed`, `replicate` |
+//! | Phase 2b: an acceptor accepts unless it has promised a higher ballot | `acceptor.rs` | `accepts_leader`, `on_accept` |
+//! | **Commit**: a slot is chosen once a phase 2 quorum has accepted it under the leader's ballot | `leader.rs` | `on_accepted`, `advance_chosen` |
+//! | A replica executes chosen slots in order, and fetches those that it lacks | `replica.rs` | `deliver_chosen`, `fetch_missing` |
+//! | A restarted acceptor remembers its promise and its acceptances | `recovery.rs` | `replay` |
+//! | A membership change takes effect α slots later [Lamport01 §3] | `extensions/reconfigure.rs` | `change_members`, `proposal_limit` |
+//!
+//! The top of `src/` holds the paper. Start with `message.rs`, `record.rs` and `node.rs`, which
+//! dispatches the inputs. `extensions/` adds membership changes, snapshots, reads, leases,
+//! leadership transfer and quiescence; `flow/` decides who campaigns, how much to send, and when to
+//! resend; `harness/` has the invariants and the adapters for tests and benchmarks. The
+//! [deviations](#deviations-from-the-papers) are listed below.
+//!
 //! # Usage
 //!
 //! This crate is enough by itself. A [`Node`] has no threads, sockets or clock: you pass in time,
@@ -163,6 +186,17 @@
 //!   refrains from campaigning if a neighbour has heard from the leader directly.
 //! - Holes are filled when a node becomes leader. No new ones arise, because a leader fills its
 //!   slots in order.
+//! - An acceptor that missed phase 1 promises a ballot when it first hears from its leader.
+//! - The leader announces only a chosen index, and counts only slots that a quorum has accepted
+//!   without a gap. A replica takes its own value as chosen if it has that leader's ballot.
+//! - An accept or a page is resent only on evidence of loss. To find out, the leader may propose a
+//!   *probing no-op* behind a large value, and an acceptor sends an empty page (`flow/`).
+//! - An acceptor that has replaced slots by a snapshot responds with `Trimmed`. Its promise counts
+//!   once the candidate has installed that snapshot.
+//! - Reads take no slot: a quorum confirms the leader's ballot, or has granted it a lease.
+//! - The two phases may use different quorum sizes \[Howard16\].
+//! - Leadership transfer, [quiescence](#quiescence) and the readmission of a node with a blank disk
+//!   are not in the papers (`extensions/`).
 //!
 //! # Example
 //!
@@ -203,13 +237,6 @@
 //! // A real test would run thousands of seeds.
 //! run_machine::<multipaxos::MultiPaxos, Sum>(0..20, |random| vec![b'+'; random.below(9) as usize]);
 //! ```
-//!
-//! # Reading order
-//!
-//! `config` · `message` · `record` · `node` (input dispatch) · `group` · `heartbeat` · `settings_check` ·
-//! `election` · `promises` · `candidate_watch` · `leader` · `requests` · `reconfigure` · `readmission` · `window` ·
-//! `acceptor` · `slots` · `replica` · `read` · `lease` · `snapshot` · `reclaim` · `transfer` ·
-//! `recovery` · `status` · `invariant` · `algorithm`.
 #![no_std]
 #![forbid(unsafe_code)]
 

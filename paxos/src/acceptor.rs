@@ -29,7 +29,8 @@
 //!    R that responds.
 //! 4. *A promise for v+1 overwrites no value.* The value of v stays until v+1 is *accepted*.
 //!
-//! `reader.rs` explains how a reader distinguishes a chosen value from one that is only accepted.
+//! `extensions/reader.rs` explains how a reader distinguishes a chosen value from one that is only
+//! accepted.
 
 use crate::{
     Message, Paxos, Record,
@@ -253,7 +254,7 @@ pub(crate) const fn is_valid_version(version: Version) -> bool {
 }
 
 /// Whether a correct node can have proposed a value for `version` under `ballot`. Round 0 belongs to
-/// the winner of the previous version (see `sticky.rs`).
+/// the winner of the previous version (see `extensions/sticky.rs`).
 pub(crate) const fn is_valid_proposal(version: Version, ballot: Ballot) -> bool {
     let is_round_zero = ballot.round == 0 && ballot.node.0 > 0 && version.0 > 1;
     is_valid_version(version) && (ballot.is_sound() || is_round_zero)

@@ -11,6 +11,25 @@
 //! Every layer runs [`Paxos`] and takes the same [`Options`]. Only authors of drivers and
 //! transports need [`Config`], [`Message`], [`Record`] and [`Protocol`].
 //!
+//! # The paper's rules in the code
+//!
+//! | rule | file in `src/` | functions |
+//! |---|---|---|
+//! | **Election** (phase 1a): there is no leader; a proposer picks a higher ballot and asks for promises [Lamport01 §2.2] | `proposer.rs` | `start_phase1` |
+//! | Phase 1b: an acceptor promises unless it has promised a higher ballot, and reports its acceptance | `acceptor.rs` | `on_prepare`, `try_promise` |
+//! | P2c: with a quorum of promises, the proposer adopts the value of the highest reported ballot | `proposer.rs` | `on_promise` |
+//! | Phase 2a: the proposer sends that value, or else its own | `proposer.rs` | `start_phase2` |
+//! | Phase 2b: an acceptor accepts unless it has promised a higher ballot | `acceptor.rs` | `on_accept`, `try_accept` |
+//! | **Commit**: a value is chosen once a quorum has accepted it under one ballot | `proposer.rs` | `on_accepted` |
+//! | The other learners are told the chosen value [Lamport01 §2.3] | `learner.rs` | `on_chosen`, `learn` |
+//! | A preempted proposer waits, and retries with a higher ballot [Lamport01 §2.4] | `outcome.rs` | `on_reject`, `on_retry` |
+//! | A restarted acceptor remembers its promise and its acceptance | `acceptor.rs` | `restore` |
+//!
+//! The top of `src/` holds the paper. Start with `message.rs`, `record.rs` and `node.rs`, which
+//! dispatches the inputs. `extensions/` adds reads, sticky proposers and log reclamation; `flow/`
+//! decides when to retry, resend or give up; `harness/` has the invariants and the adapters for
+//! tests and benchmarks. The [deviations](#deviations-from-the-paper) are listed below.
+//!
 //! # Usage
 //!
 //! This crate is enough by itself. A [`Node`] has no threads, sockets or clock: you pass in time,
@@ -121,8 +140,13 @@
 //! - The proposer is the distinguished learner of its ballot, and informs the other learners.
 //! - The two phases may use different quorum sizes \[Howard16\].
 //! - An acceptor replies to a ballot that it rejects, and reports a value that it knows is chosen.
+//! - No distinguished proposer is elected. Proposers take turns by seniority, or back off
+//!   (`flow/turns.rs`).
+//! - A request is resent only after a later probe has been answered (`flow/resend.rs`).
 //! - Version chains, which let an acceptor discard old instances (`acceptor.rs`), and reads
-//!   (`reader.rs`) are not in the paper. Those files contain the safety arguments.
+//!   (`extensions/reader.rs`) are not in the paper. Those files contain the safety arguments.
+//! - With [`Backoff::STICKY`], the proposer that won a version owns round 0 of the next, and skips
+//!   phase 1 (`extensions/sticky.rs`).
 //!
 //! # Example
 //!
@@ -131,12 +155,6 @@
 //! ```
 #![doc = include_str!("../examples/standalone.rs")]
 //! ```
-//!
-//! # Reading order
-//!
-//! `config` · `message` · `record` · `node` (dispatch of inputs) · `slots` · `proposer` ·
-//! `outcome` · `backoff` · `turns` · `acceptor` · `reclaim` · `learner` · `reader` · `sticky` ·
-//! `status` · `invariant` · `algorithm`.
 #![no_std]
 #![forbid(unsafe_code)]
 

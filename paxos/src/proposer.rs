@@ -74,7 +74,7 @@ pub(crate) struct Proposal {
     pub(crate) attempt_count: u32,
     /// Number of ballots abandoned.
     pub(crate) preemption_count: u32,
-    /// The position of this phase's request among the probes. See `resend.rs`.
+    /// The position of this phase's request among the probes. See `flow/resend.rs`.
     pub(crate) request_position: u64,
 }
 

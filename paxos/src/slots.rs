@@ -28,7 +28,7 @@ pub(crate) struct Slot {
     pub(crate) register: Register,
     pub(crate) learned: Option<LearnedValue>,
     pub(crate) proposal: Option<Box<Proposal>>,
-    /// Proposals since this node's value was last chosen. See `turns.rs`.
+    /// Proposals since this node's value was last chosen. See `flow/turns.rs`.
     pub(crate) seniority: u32,
     pub(crate) round_zero_claim: RoundZeroClaim,
 }

@@ -11,6 +11,30 @@
 //! Every layer runs [`Raft`] and takes the same [`Options`]. Only authors of drivers and transports
 //! need [`Config`], [`Message`], [`Record`] and [`Protocol`].
 //!
+//! # The paper's rules in the code
+//!
+//! | rule | file in `src/` | functions |
+//! |---|---|---|
+//! | A follower that hears no leader starts a new term and asks for votes [Ongaro14 §3.4] | `election.rs` | `on_election_timeout`, `campaign` |
+//! | **Election**: one vote per term, and only for a log that is at least as up to date [Ongaro14 §3.6.1] | `election.rs` | `on_request_vote` |
+//! | A candidate with the votes of a majority becomes leader | `election.rs` | `is_elected`, `become_leader` |
+//! | A higher term makes any node a follower; a lower one is rejected | `election.rs` | `on_term_mismatch` |
+//! | The leader appends commands and sends them to its followers [Ongaro14 §3.5] | `replication.rs` | `append_proposed`, `replicate` |
+//! | A follower checks the preceding entry, and replaces conflicting entries | `replication.rs` | `on_append`, `reconcile_log` |
+//! | After a failed check, the leader backtracks | `replication.rs` | `on_conflict` |
+//! | **Commit**: an entry of the leader's own term is committed once a majority stores it [Ongaro14 §3.6.2] | `commit.rs` | `advance_commit` |
+//! | A follower adopts the leader's commit index, as far as its log is known to match | `replication.rs` | `flush_follower` |
+//! | A restarted node remembers its term, vote and log | `recovery.rs` | `replay` |
+//! | Membership changes [Ongaro14 §4] | `extensions/membership.rs` | `change_members` |
+//! | Snapshots [Ongaro14 §5] | `extensions/snapshot.rs` | `on_snapshot_taken`, `on_install_snapshot` |
+//! | Reads without a log entry [Ongaro14 §6.4] | `extensions/read.rs` | `on_read`, `confirm_rounds` |
+//!
+//! The top of `src/` holds the paper. Start with `message.rs`, `record.rs` and `node.rs`, which
+//! dispatches the inputs. `extensions/` adds membership changes, snapshots, reads, leadership
+//! transfer and quiescence; `flow/` decides how much to send, and when to resend; `harness/` has
+//! the invariants and the adapters for tests and benchmarks. The
+//! [deviations](#deviations-from-the-paper) are listed below.
+//!
 //! # Usage
 //!
 //! This crate is enough by itself. A [`Node`] has no threads, sockets or clock: you pass in time,
@@ -132,6 +156,18 @@
 //! - Heartbeats are separate, numbered messages that carry the commit index. A leader with nothing
 //!   to append announces a commit in a message that needs no response. A follower never commits
 //!   beyond the index that it has verified against the current leader.
+//! - An append is never empty, and is not resent on a timer. If a follower responds to heartbeats
+//!   but not to appends, the leader sends one small entry behind them, and the response shows what
+//!   was lost. If the last entry is large, the leader appends a *probing no-op* for this, so a log
+//!   may have no-ops in the middle of a term (`flow/loss.rs`).
+//! - A candidate requests votes while its term is being written. Its own vote is required, and counts
+//!   only once it is durable.
+//! - The commit index is also persisted, lazily, so that a restarted node applies entries without
+//!   waiting for a leader.
+//! - `InstallSnapshot` carries only a manifest. The driver transfers the state on another stream.
+//! - A member is a node ID and a disk ID. A node whose disk is not admitted grants no vote
+//!   (`extensions/identity.rs`).
+//! - An idle group may stop its heartbeats: see [quiescence](#quiescence).
 //! - A leader steps down if a disk write has been pending for the maximum election timeout, and
 //!   does not campaign again until that write is durable.
 //! - A node that is unaware of its removal is notified when it starts an election, and starts no
@@ -183,11 +219,6 @@
 //! // In a test, thousands.
 //! run_machine::<raft::Raft, Sum>(0..20, |random| vec![b'+'; random.below(9) as usize]);
 //! ```
-//!
-//! # Reading order
-//!
-//! `message.rs`, `record.rs`, `node.rs`, `election.rs`, `replication.rs`, `progress.rs`,
-//! `commit.rs`, `read.rs`, then the others. `invariant.rs` states the invariants.
 #![no_std]
 #![forbid(unsafe_code)]
 

@@ -13,6 +13,25 @@
 //! [`Mode::Quorum`] on every node**: the default is not atomic in a partition. Only authors of
 //! drivers and transports need [`Config`], [`Message`], [`Record`] and [`Protocol`].
 //!
+//! # The paper's rules in the code
+//!
+//! | rule | file in `src/` | functions |
+//! |---|---|---|
+//! | The coordinator asks every participant to vote, and pre-commits if all vote yes \[Skeen81\] | `coordinator.rs` | `send_can_commit`, `on_vote`, `pre_commit` |
+//! | A participant forces its yes vote, and later the pre-commit, before it responds | `participant.rs` | `on_resource_vote`, `on_attempt` |
+//! | **Commit**: once all sites (classic) or a majority (quorum) have acknowledged the pre-commit | `coordinator.rs` | `on_pre_commit_ack` |
+//! | A missing vote aborts; in classic mode, a missing acknowledgement does not prevent the commit | `coordinator.rs` | `on_coordinator_timeout` |
+//! | **Election**: a participant that times out starts a higher round, and sites report their state to it | `election.rs` | `campaign`, `on_elect` |
+//! | Classic termination: commit if an operational site is pre-committed, else abort \[SkeenStonebraker83\] | `termination.rs` | `evaluate` |
+//! | Quorum termination: follow the newest attempt among a majority, else abort \[KeidarDolev98\] | `quorum_termination.rs` | `evaluate` |
+//! | The elected coordinator decides once its pre-commit or pre-abort is acknowledged | `election.rs` | `start_attempt`, `advance_election` |
+//! | A restarted site in doubt asks the others | `recovery.rs` | `start` |
+//!
+//! The top of `src/` holds the paper. Start with `message.rs`, `record.rs` and `node.rs`, which
+//! dispatches the inputs. `extensions/` adds garbage collection; `flow/` decides which nodes are
+//! reachable, and when a timeout is postponed; `harness/` has the invariants and the adapters for
+//! tests and benchmarks. The [deviations](#deviations-from-the-papers) are listed below.
+//!
 //! # Usage
 //!
 //! This crate is enough by itself. A [`Node`] has no threads, sockets or clock: you pass in time,
@@ -144,6 +163,12 @@
 //!   quorum mode, a quorum of acknowledgements of its own pre-commit still counts.
 //! - `CanCommit` names the incarnation of each participant that it is addressed to. Any other
 //!   incarnation votes no.
+//! - There is no separate election protocol. Any participant may campaign, and timeouts are staggered
+//!   by node ID, so that the lowest usually does.
+//! - `CanCommit` carries the participant's work. In quorum mode, timeouts are postponed while a full
+//!   link is still delivering earlier messages (`flow/queues.rs`).
+//! - Sites forget an outcome once every participant is known to have it, which they learn from the
+//!   coordinator's oldest live transaction or through `Settle` (`extensions/garbage.rs`).
 //! - A read-only participant goes through all phases, with nothing to apply.
 //! - A classic coordinator commits without the unresponsive sites only once at least one site has
 //!   acknowledged its pre-commit. Otherwise a total failure could leave a commit that no
@@ -172,12 +197,6 @@
 //! ```
 #![doc = include_str!("../examples/standalone.rs")]
 //! ```
-//!
-//! # Reading order
-//!
-//! `config` · `message` · `record` · `node` (dispatch of inputs) · `greeting` · `coordinator` ·
-//! `participant` · `election` · `termination` · `quorum_termination` · `recovery` · `garbage` ·
-//! `status` · `invariant` · `algorithm`.
 #![no_std]
 #![forbid(unsafe_code)]
 

@@ -12,6 +12,27 @@
 //! the coordinator. A participant is a database or a [custom resource](#custom-resources). Only
 //! authors of drivers and transports need [`Config`], [`Message`], [`Record`] and [`Protocol`].
 //!
+//! # The paper's rules in the code
+//!
+//! | rule | file in `src/` | functions |
+//! |---|---|---|
+//! | **Election**: there is none; the configured coordinator asks every participant to prepare \[Gray78\] | `coordinator/first_phase.rs` | `on_begin`, `send_prepares` |
+//! | A participant forces a `Prepared` record, and then votes yes | `participant.rs` | `on_prepare`, `prepare` |
+//! | **Commit**: the coordinator commits if all vote yes, and aborts at the first no | `coordinator/first_phase.rs` | `count_vote` |
+//! | The coordinator aborts if a participant stays silent | `flow/resend.rs` | `on_vote_timeout` |
+//! | The decision is logged as the presumption requires, and then sent \[Mohan86\] | `coordinator/second_phase.rs` | `decide`, `write_decision` |
+//! | A participant applies the decision, and acknowledges it | `participant.rs` | `on_decision`, `acknowledge` |
+//! | With all acknowledgements, the coordinator forgets the transaction | `coordinator/second_phase.rs` | `on_acknowledge` |
+//! | Without a record, the coordinator responds with the presumption \[Mohan86\] | `coordinator/inquiry.rs` | `on_participant_inquiry` |
+//! | Cooperative termination: a participant in doubt asks the others, or blocks \[BernsteinHadzilacosGoodman87\] | `termination.rs` | `on_outcome_timeout`, `on_inquire` |
+//! | A restarted node locks and inquires again, and resends its decisions | `recovery.rs` | `resume_in_doubt`, `resume_decisions` |
+//!
+//! The top of `src/` holds the paper. Start with `message.rs`, `record.rs` and `node.rs`, which
+//! dispatches the inputs. `extensions/` adds one-phase commit, garbage collection, the replicated
+//! coordinator and the databases, whose dialects are in `postgres/` and `mysql/`; `flow/` decides
+//! when to resend; `harness/` has the invariants and the adapters for tests and benchmarks. The
+//! [deviations](#deviations-from-the-papers) are listed below.
+//!
 //! # Usage
 //!
 //! This crate is enough by itself. A [`Node`] has no threads, sockets or clock: you pass in time,
@@ -149,7 +170,13 @@
 //!   that it never voted. This costs one `Greet`/`Hello` handshake per incarnation.
 //! - Coordinators include their oldest live transaction in their messages. Participants retain
 //!   finished transactions to handle late messages, and discard those that are older.
+//! - `Prepare` carries the participant's work. A timer sends only a reminder without it, and work is
+//!   resent on evidence of loss (`flow/resend.rs`).
+//! - A transaction with one participant is decided by that participant, in one phase
+//!   ([`Options::one_phase`]).
 //! - An inquiry counts as a yes vote, in case the vote was lost.
+//! - Of the transactions in doubt with a silent coordinator, the oldest probes for its return, and
+//!   the others inquire less and less often ([`Options::inquire`]).
 //! - Only unresponsive participants time out. A participant that is still working says so when
 //!   it is reminded, and the coordinator keeps waiting. An in-doubt participant does not ask
 //!   other participants while the coordinator responds that it is still collecting votes.
@@ -249,13 +276,6 @@
 //!
 //! At startup, the resource reports the files that are still prepared with `FoundPrepared`. The
 //! participant aborts those for which it has not voted.
-//!
-//! # Reading order
-//!
-//! `config` · `message` · `record` · `node` (dispatch of inputs) · `coordinator` · `participant` ·
-//! `termination` · `recovery` · `garbage` · `status` · `invariant` · `algorithm` · `replicated`.
-//! Independent of them, and only with a feature: `database` (a participant's resource), with the
-//! products `postgres` and `mysql`.
 #![no_std]
 #![forbid(unsafe_code)]
 

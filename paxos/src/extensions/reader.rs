@@ -63,7 +63,7 @@ pub(crate) struct Read {
     responders: Tally,
     reports: Vec<(NodeId, Report)>,
     attempt_count: u32,
-    /// The position of this round's request among the probes. See `resend.rs`.
+    /// The position of this round's request among the probes. See `flow/resend.rs`.
     request_position: u64,
     /// The value found may not be chosen, and the read is waiting for its proposer to finish.
     is_awaiting_proposer: bool,
