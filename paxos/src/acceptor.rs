@@ -231,7 +231,8 @@ impl Slots {
         if newest_acceptance.is_none_or(|(version, acceptance)| {
             (*version, acceptance.ballot) <= (instance.version, ballot)
         }) {
-            register.accepted = Some((instance.version, Acceptance { ballot, value }));
+            let acceptance = Acceptance { ballot, value: kept(&value) };
+            register.accepted = Some((instance.version, acceptance));
             // A crash may have cut off the promise record that followed a rewritten acceptance. The
             // older record of that higher promise is then still needed, so advance `oldest_record` only if
             // this acceptance covers the promise.
@@ -419,5 +420,19 @@ mod tests {
         drop(effects);
         assert!(receive_buffer.is_unique());
         assert_eq!((node.status().keys, node.status().learned), (1, 1));
+    }
+
+    #[test]
+    fn restored_registers_do_not_pin_their_source_buffers() {
+        let store_buffer = Bytes::from(alloc::vec![7; 1 << 10]);
+        let record = Record::Accepted {
+            instance: Instance { key: store_buffer.slice(..8), version: Version(1) },
+            ballot: Ballot::first(NodeId(2), Boot(1)),
+            value: store_buffer.slice(8..100),
+        };
+        let mut slots = Slots::default();
+        slots.restore(Lsn(1), record, true).expect("a valid record");
+        assert!(store_buffer.is_unique());
+        assert_eq!(slots.register_count, 1);
     }
 }

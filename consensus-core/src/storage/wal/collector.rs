@@ -81,8 +81,8 @@ impl RecordCollector {
     }
 }
 
-/// Copies a frame's records out of the segment buffer, so that one record does not keep the whole
-/// segment in memory.
+/// Copies each record of a frame into a buffer of its own. A protocol may keep one record for good,
+/// which must not keep the obsolete records of its batch in memory.
 pub(super) fn copy_records(
     group: GroupId,
     first_lsn: Lsn,
@@ -90,15 +90,26 @@ pub(super) fn copy_records(
     end_offsets: &[u32],
     out: &mut Vec<Recovered>,
 ) {
-    let length = end_offsets.last().copied().unwrap_or(0) as usize;
-    let bytes = Bytes::copy_from_slice(&bytes[..length]);
     let mut start = 0;
     for (i, end) in end_offsets.iter().enumerate() {
         out.push(Recovered {
             group,
             lsn: Lsn(first_lsn.0 + i as u64),
-            bytes: bytes.slice(start..*end as usize),
+            bytes: Bytes::copy_from_slice(&bytes[start..*end as usize]),
         });
         start = *end as usize;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_does_not_pin_the_other_records_of_its_batch() {
+        let mut records = Vec::new();
+        copy_records(GroupId(0), Lsn(1), b"firstsecond, and padding", &[5, 11], &mut records);
+        assert!(records.iter().map(|record| &record.bytes).eq(["first", "second"]));
+        assert!(records.iter().all(|record| record.bytes.is_unique()));
     }
 }
