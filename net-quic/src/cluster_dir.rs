@@ -270,7 +270,8 @@ impl ClusterDir {
     }
 
     /// The settings for a node of this cluster: durable, with the application on its own task. A
-    /// node that has [joined](Self::join) keeps that role and its address.
+    /// node that has [joined](Self::join) keeps that role and its address. However it is started, the
+    /// node loads renewed certificates from this directory, unless you replace the `identity`.
     ///
     /// # Errors
     /// If its certificate cannot be read.

@@ -9,7 +9,7 @@
 //! | to | use |
 //! |---|---|
 //! | start a Raft or Multi-Paxos node | [`ClusterDir::start`], which returns a [`node::ReplicaNode`] |
-//! | start a Paxos node | [`node::start()`] with [`ClusterDir::settings`], then [`ClusterDir::keep_renewed`] |
+//! | start a Paxos node | [`node::start()`] with [`ClusterDir::settings`] |
 //! | call the service | [`ClusterDir::client`], then [`Client::session_pool`], or `Client::typed` (feature `typed`) |
 //! | work only on the leader | [`node::ReplicaNode::while_leading`] |
 //! | add, move or remove a member | [`ClusterDir::operator`], then [`Client::ensure`] |

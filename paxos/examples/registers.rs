@@ -56,7 +56,6 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
         log.with_ansi(false).init();
         let settings = cluster.settings::<Paxos>(NodeId(command[1].parse()?))?;
         let mut node = node::start(settings).await?;
-        cluster.keep_renewed(&node);
         return Ok(node.wait().await?);
     };
     let (client, timeout) = (cluster.client()?, Duration::from_secs(10));

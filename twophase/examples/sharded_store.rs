@@ -63,7 +63,6 @@ async fn run(stderr: NonBlocking) -> Result<(), Box<dyn Error>> {
         subscriber.with_ansi(false).init();
         let settings = cluster.settings::<Machine>(NodeId(node.parse()?))?;
         let mut node = node::start(settings).await?;
-        cluster.keep_renewed(&node);
         return Ok(node.wait().await?);
     }
     // Opening a session waits for the cluster, so await it only after validating the command.

@@ -191,13 +191,14 @@ impl ClusterDir {
         Ok(identity.revoking(crls))
     }
 
-    /// The identity with which a node starts.
+    /// The identity with which a node starts. The node then loads its renewals from this directory.
     ///
     /// # Errors
     /// As [`identity`](Self::identity), and if the certificate is revoked.
     pub(super) fn node_identity(&self, node: NodeId) -> Result<Identity, NetError> {
-        let identity = self.identity(Role::Node(node))?;
+        let mut identity = self.identity(Role::Node(node))?;
         identity.verify()?;
+        identity.renewed_in = Some(Box::new(self.clone()));
         Ok(identity)
     }
 
@@ -274,23 +275,33 @@ impl ClusterDir {
     }
 
     /// Makes a node load renewed certificates from this directory without a restart.
-    /// [`start`](Self::start) already does this, so call it only for a node that you started
-    /// yourself from its [settings](Self::settings).
+    /// A node that was started with this directory's [settings](Self::settings) already does, so
+    /// only a node with another identity needs this call.
     ///
     /// # Panics
     /// Outside a tokio runtime.
     pub fn keep_renewed<A: Runnable>(&self, node: &RunningNode<A>) {
-        let (expiry, owner) = node.certificate_reload_handles();
-        let (cluster, role) = (self.clone(), Role::Node(node.id()));
-        let (current_crls, reload) = (Endpoint::crls, RELOAD_NODE);
-        tokio::spawn(watch(cluster, role, expiry, owner, current_crls, reload));
+        self.watch_for(node.id(), node.certificate_reload_handles());
     }
 
-    pub(super) fn keep_host_renewed(&self, host: &Host) {
-        let (expiry, owner) = host.certificate_reload_handles();
-        let (cluster, role) = (self.clone(), Role::Node(host.id()));
-        let (current_crls, reload) = (Endpoint::crls, RELOAD_NODE);
-        tokio::spawn(watch(cluster, role, expiry, owner, current_crls, reload));
+    pub(crate) fn keep_host_renewed(&self, host: &Host) {
+        self.watch_for(host.id(), host.certificate_reload_handles());
+    }
+
+    /// Starts the task that reloads `node`, unless it runs already.
+    fn watch_for(
+        &self,
+        node: NodeId,
+        (expiry, owner): (watch::Receiver<SystemTime>, Weak<Endpoint>),
+    ) {
+        let is_watched = owner.upgrade().is_some_and(|endpoint| {
+            endpoint.watched_dir.set(self.dir.clone()).is_err()
+                && endpoint.watched_dir.get() == Some(&self.dir)
+        });
+        if !is_watched {
+            let role = Role::Node(node);
+            tokio::spawn(watch(self.clone(), role, expiry, owner, Endpoint::crls, RELOAD_NODE));
+        }
     }
 }
 

@@ -149,6 +149,8 @@ pub struct Identity {
     key: PrivateKeyDer<'static>,
     trust: Vec<CertificateDer<'static>>,
     crls: Vec<CertificateRevocationListDer<'static>>,
+    /// The directory from which a node that starts with this identity loads its renewals.
+    pub(crate) renewed_in: Option<Box<crate::ClusterDir>>,
 }
 
 // Not derived: a key must never reach a log.
@@ -170,6 +172,7 @@ impl Clone for Identity {
             key: self.key.clone_key(),
             trust: self.trust.clone(),
             crls: self.crls.clone(),
+            renewed_in: self.renewed_in.clone(),
         }
     }
 }
@@ -186,8 +189,14 @@ impl Identity {
         trust: Vec<CertificateDer<'static>>,
     ) -> Result<Self, NetError> {
         let leaf = chain.first().ok_or(NameError::Unparsable)?;
-        let identity =
-            Self { name: Name::of(leaf)?, chain, key, trust: Vec::new(), crls: Vec::new() };
+        let identity = Self {
+            name: Name::of(leaf)?,
+            chain,
+            key,
+            trust: Vec::new(),
+            crls: Vec::new(),
+            renewed_in: None,
+        };
         Ok(identity.trusting(trust))
     }
 

@@ -76,6 +76,8 @@ pub struct Endpoint {
     shared: Arc<Shared>,
     /// The identity in use. The lock also serializes reloads.
     identity: Mutex<Identity>,
+    /// The cluster directory that a task watches for renewed certificates.
+    pub(crate) watched_dir: std::sync::OnceLock<std::path::PathBuf>,
 }
 
 impl Endpoint {
@@ -162,7 +164,7 @@ impl Endpoint {
             limits,
         });
         let identity = Mutex::new(config.identity);
-        let endpoint = Self { shared, identity };
+        let endpoint = Self { shared, identity, watched_dir: Default::default() };
         endpoint.set_members(config.members);
         let expiry = endpoint.shared.not_after.subscribe();
         endpoint.shared.spawn(expiry::warn_before_expiry(expiry, "this node"));

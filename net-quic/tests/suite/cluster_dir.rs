@@ -9,7 +9,7 @@ use consensus_core::{
 };
 use net_quic::{
     ClusterCa, ClusterDir, HostAddress, Role,
-    node::Settings,
+    node::{self, Host, Settings},
     processes::free_addresses,
     testing::{TestCluster, TestDir},
 };
@@ -78,6 +78,31 @@ fn one_call_renews_all_certificates_in_a_directory() {
         assert!(identity.name().not_after > SystemTime::now() + 80 * DAY);
     }
     assert!(cluster.renew().is_err(), "the authority's key is elsewhere");
+}
+
+#[test]
+fn a_node_loads_renewed_certificates_however_it_is_started() {
+    in_virtual_time(async {
+        let cluster = TestDir::new(3);
+        let [first, second, third] = [1, 2, 3].map(NodeId);
+        let settings = |id| cluster.settings::<Raft>(id).unwrap();
+        // Without the CA key, the start cannot renew the certificates.
+        let validity = Duration::from_secs(10);
+        renew(&cluster, &["node-1", "node-2", "node-3"], validity);
+        let (key, moved_key) = (cluster.path().join("ca.key"), cluster.path().join("away"));
+        fs::rename(&key, &moved_key).unwrap();
+        let _built_in = node::start(settings(first)).await.unwrap();
+        let limits = cluster.log_limits();
+        let _replica =
+            node::start_replica(settings(second), limits, CommandCounter::default()).await.unwrap();
+        let _host = Host::start(cluster.host_settings(third).unwrap()).await.unwrap();
+        fs::rename(&moved_key, &key).unwrap();
+        tokio::time::sleep(2 * validity).await;
+        let operator = cluster.operator().unwrap();
+        for id in [first, second, third] {
+            operator.inspect(id, WAIT_LIMIT).await.unwrap();
+        }
+    });
 }
 
 /// Like a directory from `tempfile::tempdir`, or the mount point of an unmounted disk.

@@ -75,3 +75,23 @@ fn an_option_that_has_no_effect_is_logged() {
         assert_eq!(lines.count(), 1, "{warning}");
     }
 }
+
+#[test]
+fn a_node_that_takes_no_snapshots_warns_once() {
+    let outcome = Simulation::new(1).traced(true).run(async |world| {
+        let (cluster, ids) = (create_cluster(&world, 3), [1, 2, 3].map(NodeId));
+        let start = |id, limits| {
+            cluster.start_with(cluster.settings::<Raft>(id).unwrap(), limits, KeyValue::default())
+        };
+        start(ids[0], cluster.log_limits()).await.unwrap();
+        start(ids[1], Limits::default()).await.unwrap();
+        let host = cluster.start_host(cluster.host_settings(ids[2]).unwrap()).await.unwrap();
+        for group in [1, 2] {
+            let settings = ReplicaSettings::<Raft>::new(GroupId(group), ids);
+            host.start_replica(settings, Limits::default(), KeyValue::default()).await.unwrap();
+        }
+    });
+    outcome.result.unwrap();
+    let warnings = outcome.trace.iter().filter(|line| line.contains("takes no snapshots"));
+    assert_eq!(warnings.count(), 2);
+}

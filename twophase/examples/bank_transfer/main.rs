@@ -210,7 +210,6 @@ where
     let service = ExternalService::new(None, resource, 1024, 1024);
     let service = KillAtStep::new(service, kill_plan);
     let mut node = node::start_with(settings, |_, _, _, _| Box::new(service)).await?;
-    dir.keep_renewed(&node);
     Ok(node.wait().await?)
 }
 

@@ -129,6 +129,8 @@ struct Inner {
     peer_disks: Arc<PeerDisks>,
     /// None if no replica has to wait for bootstrap.
     confirmations: Option<Arc<Confirmations>>,
+    /// Whether the host has warned of a replica that takes no snapshots.
+    snapshot_warning: std::sync::Once,
 }
 
 impl Drop for Inner {

@@ -165,6 +165,7 @@ async fn open(
         &opened_storage.last_lsns,
         metadata.bootstrap_records,
     );
+    let renewal_dir = settings.identity.renewed_in.clone();
     let config = EndpointConfig {
         node,
         boot: opened_storage.boot,
@@ -213,6 +214,7 @@ async fn open(
         groups: Arc::new(GroupTable::new(group_entries)),
         peer_disks,
         confirmations: metadata.confirmations,
+        snapshot_warning: std::sync::Once::new(),
     });
     if let Some(confirmations) = &inner.confirmations {
         confirmations.track_growth(&inner.node_context.endpoint, node);
@@ -220,7 +222,11 @@ async fn open(
     if tenancy.is_shared() {
         start_shared_tasks(&inner, metadata.peers_file);
     }
-    Ok(Host { inner })
+    let host = Host { inner };
+    if let Some(cluster_dir) = renewal_dir {
+        cluster_dir.keep_host_renewed(&host);
+    }
+    Ok(host)
 }
 
 /// Starts the work that a shared host does even while it runs no replica.

@@ -184,6 +184,16 @@ impl Host {
         let requested_limits =
             service_options::requested_limits::<A>(&protocol_options, members, context.node);
         let limits = service_options::log_limits(requested_limits, limits);
+        if limits.snapshot_bytes == 0 {
+            // Once, because a host may have thousands of groups with the same limits.
+            inner.snapshot_warning.call_once(|| {
+                tracing::warn!(
+                    %group,
+                    "this replica takes no snapshots, so its log grows without bound: set \
+                     `snapshot_bytes` in its limits, or start from `ClusterDir::log_limits`"
+                );
+            });
+        }
         let limits = replica::clamp_limits(limits, frame_bytes_max, &inner.durability);
         let directory = inner.directory.as_ref().map(|data_dir| data_dir.group_directory(group));
         let limit_query = match (plan.has_joined(), context.tenancy) {
