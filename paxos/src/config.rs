@@ -1,6 +1,6 @@
 //! Node configuration, validated on construction.
 
-use crate::Backoff;
+use crate::{Backoff, flow::backoff::Policy};
 use alloc::string::String;
 use consensus_core::{Flexible, Members, NodeId, QuorumError, options::apply_in_scenario};
 use core::time::Duration;
@@ -31,7 +31,8 @@ pub struct Options {
     pub give_up: GiveUp,
     /// Number of attempts (new rounds and timeouts) after which a request ends as
     /// `Undecided`. At least 1. Default: `None`, retry until the request is cancelled or, after ten
-    /// attempts, the peers reported as unreachable leave it no quorum.
+    /// attempts, the peers reported as unreachable leave it no quorum. With [`Backoff::STICKY`], a
+    /// proposal whose value was never sent is then rejected as [`NoQuorum`](crate::Reason::NoQuorum).
     pub attempts: Option<u32>,
     /// Retransmission timeout, randomized between one and two times this value. Must not be zero.
     /// Default: 100 ms, well above a round trip with two disk writes. The timer sends a small probe,
@@ -119,6 +120,8 @@ pub struct Config {
     node: NodeId,
     quorums: Flexible,
     options: Options,
+    /// [`Options::backoff`], decoded.
+    policy: Policy,
 }
 
 impl Config {
@@ -147,7 +150,7 @@ impl Config {
         {
             return Err(ConfigError::Zero(option_name));
         }
-        Ok(Self { node, quorums, options })
+        Ok(Self { node, quorums, policy: options.backoff.into(), options })
     }
 
     /// This node's ID.
@@ -166,6 +169,10 @@ impl Config {
     #[must_use]
     pub const fn options(&self) -> &Options {
         &self.options
+    }
+
+    pub(crate) const fn policy(&self) -> Policy {
+        self.policy
     }
 }
 

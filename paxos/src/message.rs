@@ -40,6 +40,47 @@ pub struct ReadId {
     pub round: u64,
 }
 
+/// What a `Query` or a `Report` is for. [`Message`] cannot grow, so two read numbers that no read
+/// has are reserved. Only the conversions below know them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Purpose {
+    /// A round of a read.
+    Read { number: u64, round: u64 },
+    /// Asks whether the receiver is sticky. A node that is not echoes it. See
+    /// `extensions/sticky.rs`.
+    StickyQuestion,
+    /// The response of a sticky node to that question.
+    StickyConsent,
+    /// Shows whether earlier requests were lost. See `flow/resend.rs`.
+    LossProbe { probe_number: u64 },
+}
+
+const NEGOTIATION_READ_NUMBER: u64 = 0;
+const QUESTION_ROUND: u64 = 0;
+const CONSENT_ROUND: u64 = 1;
+const LOSS_PROBE_READ_NUMBER: u64 = u64::MAX;
+
+impl ReadId {
+    pub(crate) const fn new(boot: Boot, purpose: Purpose) -> Self {
+        let (number, round) = match purpose {
+            Purpose::Read { number, round } => (number, round),
+            Purpose::StickyQuestion => (NEGOTIATION_READ_NUMBER, QUESTION_ROUND),
+            Purpose::StickyConsent => (NEGOTIATION_READ_NUMBER, CONSENT_ROUND),
+            Purpose::LossProbe { probe_number } => (LOSS_PROBE_READ_NUMBER, probe_number),
+        };
+        Self { boot, number, round }
+    }
+
+    pub(crate) const fn purpose(self) -> Purpose {
+        match (self.number, self.round) {
+            (NEGOTIATION_READ_NUMBER, CONSENT_ROUND) => Purpose::StickyConsent,
+            (NEGOTIATION_READ_NUMBER, _) => Purpose::StickyQuestion,
+            (LOSS_PROBE_READ_NUMBER, probe_number) => Purpose::LossProbe { probe_number },
+            (number, round) => Purpose::Read { number, round },
+        }
+    }
+}
+
 impl Field for ReadId {
     fn put(&self, out: &mut Vec<u8>) {
         self.boot.put(out);
@@ -156,5 +197,25 @@ codec! {
         7 since 1 Log => Superseded { instance, by },
         8 since 1 Log => Query { key, read },
         9 since 1 Log => Report { key, read, version, accepted, chosen },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Nodes of other releases rely on these numbers.
+    #[test]
+    fn each_purpose_keeps_its_numbers_on_the_wire() {
+        for (purpose, number, round) in [
+            (Purpose::Read { number: 1, round: 1 }, 1, 1),
+            (Purpose::StickyQuestion, 0, 0),
+            (Purpose::StickyConsent, 0, 1),
+            (Purpose::LossProbe { probe_number: 7 }, u64::MAX, 7),
+        ] {
+            let read_id = ReadId { boot: Boot(3), number, round };
+            assert_eq!(ReadId::new(Boot(3), purpose), read_id);
+            assert_eq!(read_id.purpose(), purpose);
+        }
     }
 }

@@ -6,9 +6,10 @@ use crate::{
         reader::{Read, Report},
         reclaim::ReclaimCursor,
         status::{Counters, Status},
-        sticky::{PROBE_READ_NUMBER, StickyNegotiation},
+        sticky::StickyNegotiation,
     },
-    flow::resend::{LOSS_PROBE_READ_NUMBER, LossDetector},
+    flow::resend::LossDetector,
+    message::Purpose,
     proposer::{LocalResponse, Proposal},
     slots::{SlotId, Slots},
 };
@@ -134,7 +135,7 @@ impl Protocol for Paxos {
     fn handle(&mut self, _now: Time, input: Input<Self>, effects: &mut Effects<Self>) {
         match input {
             // Proposals do not survive a crash, and acceptors only respond to requests.
-            Input::Start => self.probe_peers(effects),
+            Input::Start => self.ask_who_is_sticky(effects),
             Input::Receive { from, message } => self.on_message(from, message, effects),
             Input::Request(request) => self.on_request(request, effects),
             Input::Timer(Timer::Resend(number)) => self.on_resend(number, effects),
@@ -203,20 +204,25 @@ impl Paxos {
                     self.on_superseded(slot, instance.version, by, effects);
                 }
             }
-            Message::Query { read, .. } if read.number == PROBE_READ_NUMBER && self.is_sticky() => {
-                self.on_probe(from, read, effects);
-            }
-            Message::Report { read, .. } if read.number == PROBE_READ_NUMBER => {
-                self.on_probe_response(from, read);
-            }
-            Message::Report { read, .. } if read.number == LOSS_PROBE_READ_NUMBER => {
-                self.on_loss_probe_answered(from, read, effects);
-            }
-            Message::Query { key, read } => self.on_query(from, key, read, effects),
-            Message::Report { key: _, read, version, accepted, chosen } => {
-                let report = Report { version, accepted, chosen };
-                self.on_report(from, read, report, effects);
-            }
+            Message::Query { key, read } => match read.purpose() {
+                Purpose::StickyQuestion if self.is_sticky() => {
+                    self.on_sticky_question(from, read.boot, effects);
+                }
+                // The response to a probe must wait for the disk like any other report.
+                _ => self.on_query(from, key, read, effects),
+            },
+            Message::Report { key: _, read, version, accepted, chosen } => match read.purpose() {
+                Purpose::Read { .. } => {
+                    self.on_report(from, read, Report { version, accepted, chosen }, effects);
+                }
+                // An earlier incarnation has asked.
+                _ if read.boot != self.boot => {}
+                Purpose::StickyQuestion => self.sticky_negotiation.record_consent(from, false),
+                Purpose::StickyConsent => self.sticky_negotiation.record_consent(from, true),
+                Purpose::LossProbe { probe_number } => {
+                    self.on_loss_probe_answered(from, probe_number, effects);
+                }
+            },
         }
     }
 

@@ -56,7 +56,7 @@ impl Paxos {
         let (proposal_number, rival_ballot, preemption_count) =
             (proposal.number, proposal.highest_seen_ballot, proposal.preemption_count);
         if self.is_out_of_attempts(slot) {
-            self.end_as_undecided(slot, effects);
+            self.give_up_proposal(slot, effects);
             return;
         }
         effects.cancel_timer(Timer::Resend(proposal_number));
@@ -95,7 +95,7 @@ impl Paxos {
             return;
         };
         if self.is_out_of_attempts(slot) {
-            self.end_as_undecided(slot, effects);
+            self.give_up_proposal(slot, effects);
             return;
         }
         let all_are_sticky = self.all_members_are_sticky();
@@ -247,29 +247,30 @@ impl Paxos {
         !proposal.waiters.is_empty()
     }
 
-    fn end_as_undecided(&mut self, slot: SlotId, effects: &mut Effects<Self>) {
-        let Some(proposal) = self.remove_proposal(slot, effects) else {
-            return;
-        };
-        for (token, _) in &proposal.waiters {
-            effects.emit(Event::Undecided { token: *token });
-        }
-        self.give_up_reads(&self.slots[slot].key.clone(), effects);
+    /// Ends a proposal that is out of attempts.
+    fn give_up_proposal(&mut self, slot: SlotId, effects: &mut Effects<Self>) {
+        // A sticky node takes writes while it reaches only a phase 2 quorum, so it has to reject
+        // those that turn out to need phase 1.
+        let lacks_quorum = self.is_sticky() && self.config.options().attempts.is_none();
+        self.end_unchosen(slot, lacks_quorum.then_some(Reason::NoQuorum), effects);
     }
 
-    /// Ends a proposal that has run out of ballots. A value that was never sent to an acceptor is
-    /// certainly not chosen, so its request is rejected instead of left undecided.
-    pub(crate) fn end_as_exhausted(&mut self, slot: SlotId, effects: &mut Effects<Self>) {
+    /// Ends a proposal without a chosen value. A value that was never sent to an acceptor is certainly
+    /// not chosen, so its request is rejected for `reason`, if there is one, instead of left undecided.
+    pub(crate) fn end_unchosen(
+        &mut self,
+        slot: SlotId,
+        reason: Option<Reason>,
+        effects: &mut Effects<Self>,
+    ) {
         let Some(proposal) = self.remove_proposal(slot, effects) else {
             return;
         };
-        for (token, is_same_value) in &proposal.waiters {
-            let token = *token;
-            effects.emit(if proposal.was_offered && *is_same_value {
-                Event::Undecided { token }
-            } else {
-                let reason = Reason::Exhausted;
-                Event::Rejected { token, reason }
+        for &(token, is_same_value) in &proposal.waiters {
+            let may_be_chosen = proposal.was_offered && is_same_value;
+            effects.emit(match reason {
+                Some(reason) if !may_be_chosen => Event::Rejected { token, reason },
+                _ => Event::Undecided { token },
             });
         }
         self.give_up_reads(&self.slots[slot].key.clone(), effects);

@@ -230,7 +230,7 @@ impl Paxos {
         // Replacing a proposal would leave its requests without a response.
         let replaced_proposal = self.slots[slot].proposal.replace(Box::new(proposal));
         assert!(replaced_proposal.is_none(), "one proposal per key");
-        self.probe_peers(effects);
+        self.ask_who_is_sticky(effects);
         if self.claim_round_zero(slot, version) && token.is_some() {
             self.round_zero_proposal_numbers.push_back(proposal_number);
         } else {
@@ -254,7 +254,7 @@ impl Paxos {
         let ballot_to_exceed =
             if should_outrank { proposal.highest_seen_ballot } else { Ballot::ZERO };
         let Some(ballot) = proposal.ballot.above(ballot_to_exceed) else {
-            self.end_as_exhausted(slot, effects);
+            self.end_unchosen(slot, Some(Reason::Exhausted), effects);
             return;
         };
         proposal.ballot = ballot;

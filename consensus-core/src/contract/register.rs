@@ -189,4 +189,6 @@ pub enum Reason {
     Exhausted,
     /// Version zero cannot be proposed.
     NoSuchVersion,
+    /// The quorum that this request needs is unreachable. Try another node, or retry later.
+    NoQuorum,
 }

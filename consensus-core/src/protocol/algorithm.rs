@@ -418,6 +418,9 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     /// The peers that `node` has to reach to be ready for clients, apart from any leader that it
     /// [elects](Self::elects_leader). Default: [`needed`](Self::needed) members for a register, one
     /// other member for atomic commit, and none for a replicated log, whose members change.
+    ///
+    /// A register accepts writes while it reaches these, and is ready only if it also reaches its
+    /// [`read_dependencies`](Self::read_dependencies).
     #[must_use]
     fn dependencies(options: &Self::Options, members: &Members, node: NodeId) -> Vec<Dependency> {
         match Self::CONTRACT {

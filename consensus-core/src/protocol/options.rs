@@ -17,6 +17,8 @@ pub struct NamedOption<O> {
     name: &'static str,
     setter: Setter<O>,
     requirement: Option<Requirement<O>>,
+    /// Another option, and the choice that this one selects for it.
+    implied_choice: Option<(&'static str, &'static str)>,
 }
 
 /// A condition on the other options, and its description.
@@ -38,7 +40,7 @@ impl<O> fmt::Debug for NamedOption<O> {
 
 impl<O> NamedOption<O> {
     const fn new(name: &'static str, setter: Setter<O>) -> Self {
-        Self { name, setter, requirement: None }
+        Self { name, setter, requirement: None, implied_choice: None }
     }
 
     /// One of `choices`, which are separated by `|` and begin with the default.
@@ -82,6 +84,14 @@ impl<O> NamedOption<O> {
     #[must_use]
     pub const fn requiring(mut self, description: &'static str, is_met: fn(&O) -> bool) -> Self {
         self.requirement = Some((description, is_met));
+        self
+    }
+
+    /// Declares that setting this option also selects `choice` for the option `name`. It is then
+    /// rejected together with any other choice for `name`, even the default, which it would override.
+    #[must_use]
+    pub const fn implying(mut self, name: &'static str, choice: &'static str) -> Self {
+        self.implied_choice = Some((name, choice));
         self
     }
 
@@ -223,6 +233,14 @@ pub fn apply<A: Algorithm>(
                 expected: option.describe_expected_value(),
                 value: value.as_ref().to_string(),
             };
+            let contradicts_choice = |(name, choice): (&str, &str)| {
+                indexed_values.iter().any(|(other_index, other_value)| {
+                    named_options[*other_index].name == name && other_value.as_ref() != choice
+                })
+            };
+            if option.implied_choice.is_some_and(contradicts_choice) {
+                return Err(invalid_value_error());
+            }
             option.set(&mut new_options, value.as_ref()).ok_or_else(invalid_value_error)?;
         }
     }

@@ -64,6 +64,9 @@ use queue::{InFlightRequest, Job, JobKind, Queue, RequestKind};
 /// have written a newer value through another node.
 const PUT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The response to a call that this node has not executed, because it lacks a quorum.
+const TRY_ANOTHER_NODE: Answer = Answer::Refused(Refusal::NotLeader(None));
+
 /// Limits of a [`RegisterService`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Limits {
@@ -359,12 +362,22 @@ impl RegisterService {
                     self.read(&key, in_flight.jobs, sink);
                 }
             }
-            Event::Undecided { token } => self.fail_request(token, |_, _| Answer::Unknown, sink),
+            Event::Undecided { token } => {
+                let response_for = |job: &Job, request: RequestKind| {
+                    // A write that fails at its preparatory read has not been executed.
+                    let is_unexecuted_write = matches!(request, RequestKind::Reading)
+                        && !matches!(job.kind, JobKind::Get)
+                        && job.unresolved_version.is_none();
+                    if is_unexecuted_write { TRY_ANOTHER_NODE } else { Answer::Unknown }
+                };
+                self.fail_request(token, response_for, sink);
+            }
             Event::Rejected { token, reason } => {
                 let response_for = |job: &Job, _: RequestKind| match reason {
                     Reason::Busy if job.unresolved_version.is_none() => {
                         Answer::Refused(Refusal::Busy)
                     }
+                    Reason::NoQuorum if job.unresolved_version.is_none() => TRY_ANOTHER_NODE,
                     _ => Answer::Unknown,
                 };
                 self.fail_request(token, response_for, sink);

@@ -32,15 +32,17 @@ use tokio::{
 /// For this long after its start, a node without connections is still dialing rather than isolated.
 const STARTUP_GRACE: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How long a read stays open while only reads have a quorum. A read that finds an unfinished write
-/// has to complete it, and would wait until writes have a quorum again.
-const READ_ONLY_WAIT_MAX: Duration = Duration::from_secs(5);
+/// How long a call stays open while only its kind has a quorum. It may turn out to need the other: a
+/// read has to complete an unfinished write, and a write that is not a repeated one runs phase 1.
+const ONE_QUORUM_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Selects the quorum that a call needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum CallKind {
     Read,
     Write,
+    /// Opens a session, which is useful with either quorum.
+    Session,
 }
 
 /// The peers that each kind of call needs. Both lists are empty if the protocol ends calls itself.
@@ -126,7 +128,7 @@ pub(super) struct IsolationDetector {
     is_connected: Box<dyn Fn(NodeId) -> bool + Send + Sync>,
     connection_to: Box<dyn Fn(NodeId) -> Option<Connection> + Send + Sync>,
     acknowledgements: Mutex<BTreeMap<NodeId, Acknowledgements>>,
-    /// Wakes the open calls after each check that finds no quorum for writes.
+    /// Wakes the open calls after each check that finds a quorum missing.
     quorum_missing: Notify,
     open_call_count: AtomicUsize,
     call_opened: Notify,
@@ -197,8 +199,10 @@ impl IsolationDetector {
                     Ok(Operation::Get { .. } | Operation::WhoLeads {})
                 )
         };
-        // Registers keep no sessions, so opening one writes nothing.
-        if self.quorums.is_key_value && (sequence == Sequence(0) || is_query()) {
+        if self.quorums.is_key_value && sequence == Sequence(0) {
+            // Registers keep no sessions, so opening one writes nothing.
+            CallKind::Session
+        } else if self.quorums.is_key_value && is_query() {
             CallKind::Read
         } else {
             CallKind::Write
@@ -209,6 +213,9 @@ impl IsolationDetector {
         let dependencies = match kind {
             CallKind::Read => &self.quorums.reads,
             CallKind::Write => &self.quorums.writes,
+            CallKind::Session => {
+                return self.lacks_quorum(CallKind::Read) && self.lacks_quorum(CallKind::Write);
+            }
         };
         let is_reachable = |peer| peer == self.node || self.is_reachable(peer);
         // Shards that have leaders can serve: they may have one replica each, or other members by now.
@@ -248,9 +255,9 @@ impl IsolationDetector {
                 return response;
             }
             check_count += 1;
-            if self.lacks_quorum(kind) || PROBE_INTERVAL * check_count >= READ_ONLY_WAIT_MAX {
+            if self.lacks_quorum(kind) || PROBE_INTERVAL * check_count >= ONE_QUORUM_WAIT_MAX {
                 return match kind {
-                    CallKind::Read => Answer::Refused(Refusal::NotLeader(None)),
+                    CallKind::Read | CallKind::Session => Answer::Refused(Refusal::NotLeader(None)),
                     CallKind::Write => Answer::Unknown,
                 };
             }
@@ -272,7 +279,7 @@ impl IsolationDetector {
                         .or_insert_with(|| Acknowledgements::of(&connection));
                 }
             }
-            if self.lacks_quorum(CallKind::Write) {
+            if self.lacks_quorum(CallKind::Write) || self.lacks_quorum(CallKind::Read) {
                 self.quorum_missing.notify_waiters();
             }
         }

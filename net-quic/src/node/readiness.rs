@@ -31,8 +31,10 @@ pub(super) struct RequiredPeers {
 
 impl RequiredPeers {
     pub(super) fn new<A: Algorithm>(options: &A::Options, members: &Members, node: NodeId) -> Self {
+        let mut dependencies = A::dependencies(options, members, node);
+        dependencies.extend(A::read_dependencies(options, members, node));
         Self {
-            dependencies: A::dependencies(options, members, node),
+            dependencies,
             has_majority_quorums: A::needed(options, members) <= majority(members.count()),
         }
     }

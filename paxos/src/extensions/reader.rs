@@ -32,7 +32,7 @@ use crate::{
     Message, Paxos, Timer,
     acceptor::is_valid_proposal,
     learner::LearnSource,
-    message::{Acceptance, ReadId},
+    message::{Acceptance, Purpose, ReadId},
     node::PendingOperation,
     proposer::{LocalResponse, OWN_BALLOT_AUTHORITY},
 };
@@ -115,7 +115,7 @@ impl Paxos {
         let read = Read {
             key,
             token,
-            id: ReadId { boot: self.boot, number: read_number, round: 0 },
+            id: ReadId::new(self.boot, Purpose::Read { number: read_number, round: 0 }),
             chosen_floor: Version::ZERO,
             contacted_peers: Tally::EMPTY,
             responders: Tally::EMPTY,

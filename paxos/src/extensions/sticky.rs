@@ -16,23 +16,20 @@
 //!
 //! # Negotiation
 //!
-//! Release 0.1.2 drops messages with round 0 and does not open a log that contains it, so a node uses
-//! round 0 only after every peer has declared that it is sticky too. The declaration is a `Query` of
-//! read number 0, which no read has. A sticky node responds with a `Report` of the next round. Any
-//! other node treats it as a read, and echoes the round.
+//! Release 0.1.2 does not open a log that contains round 0, so a node uses round 0 only after every
+//! peer has declared that it is sticky too. A node declares that by asking its peers
+//! ([`Purpose::StickyQuestion`]), or by consenting. Any other node treats the question as a read.
 
-use crate::{Message, Paxos, ReadId, proposer::OWN_BALLOT_AUTHORITY, slots::SlotId};
+use crate::{
+    Message, Paxos, ReadId, message::Purpose, proposer::OWN_BALLOT_AUTHORITY, slots::SlotId,
+};
 use consensus_core::{
-    Effects, IgnoredInEq, NodeId, Tally,
+    Boot, Effects, IgnoredInEq, NodeId, Tally,
     contract::register::{Key, Version},
     sorted::SortedSet,
 };
 use core::mem;
 
-/// The read number of the negotiation.
-pub(crate) const PROBE_READ_NUMBER: u64 = 0;
-const PROBE_ROUND: u64 = 0;
-const CONSENT_ROUND: u64 = 1;
 /// The largest number of proposals between two probes of a peer that has not consented.
 const PROBE_INTERVAL_MAX: u32 = 256;
 
@@ -62,7 +59,7 @@ impl StickyNegotiation {
         self.proposal_count.0 = 0;
     }
 
-    fn record_consent(&mut self, node: NodeId, consents: bool) {
+    pub(crate) fn record_consent(&mut self, node: NodeId, consents: bool) {
         for peers in [&mut self.consenting_peers, &mut self.confirmed_peers] {
             match consents {
                 true => peers.insert(node),
@@ -107,7 +104,7 @@ impl Paxos {
     }
 
     pub(crate) fn is_sticky(&self) -> bool {
-        self.config.options().backoff.is_sticky()
+        self.config.policy().is_sticky()
     }
 
     pub(crate) fn all_members_are_sticky(&self) -> bool {
@@ -171,7 +168,7 @@ impl Paxos {
 
     /// Asks the peers that are not known to be sticky. Called at the start and for each proposal, and
     /// backs off exponentially.
-    pub(crate) fn probe_peers(&mut self, effects: &mut Effects<Self>) {
+    pub(crate) fn ask_who_is_sticky(&mut self, effects: &mut Effects<Self>) {
         if !self.is_sticky() {
             return;
         }
@@ -180,7 +177,7 @@ impl Paxos {
         if !proposal_count.is_power_of_two() && !proposal_count.is_multiple_of(PROBE_INTERVAL_MAX) {
             return;
         }
-        let read_id = ReadId { boot: self.boot, number: PROBE_READ_NUMBER, round: PROBE_ROUND };
+        let read_id = ReadId::new(self.boot, Purpose::StickyQuestion);
         for node in self.config.quorums().members().others(self.config.node()) {
             if !self.sticky_negotiation.confirmed_peers.contains(&node) {
                 let key = Key::new();
@@ -193,21 +190,20 @@ impl Paxos {
         }
     }
 
-    pub(crate) fn on_probe(&mut self, from: NodeId, read_id: ReadId, effects: &mut Effects<Self>) {
+    pub(crate) fn on_sticky_question(
+        &mut self,
+        from: NodeId,
+        boot: Boot,
+        effects: &mut Effects<Self>,
+    ) {
         self.sticky_negotiation.record_consent(from, true);
         let consent = Message::Report {
             key: Key::new(),
-            read: ReadId { round: CONSENT_ROUND, ..read_id },
+            read: ReadId::new(boot, Purpose::StickyConsent),
             version: Version::ZERO,
             accepted: None,
             chosen: false,
         };
         effects.send(from, consent);
-    }
-
-    pub(crate) fn on_probe_response(&mut self, from: NodeId, read_id: ReadId) {
-        if read_id.boot == self.boot {
-            self.sticky_negotiation.record_consent(from, read_id.round == CONSENT_ROUND);
-        }
     }
 }

@@ -36,17 +36,69 @@ const DEFAULT_CAP: Duration = Duration::from_millis(128);
 const TURNS_BASE: Duration = Duration::from_nanos(1_000_003);
 const STICKY_BASE: Duration = Duration::from_nanos(1_000_033);
 
+/// What a [`Backoff`] stands for. Only the conversions below know the reserved bases.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(crate) enum Policy {
+    None,
+    Uniform { low: Duration, high: Duration },
+    Exponential { base: Duration, cap: Duration },
+    Turns { cap: Duration },
+    Sticky { cap: Duration },
+}
+
+impl From<Backoff> for Policy {
+    fn from(backoff: Backoff) -> Self {
+        match backoff {
+            Backoff::None => Self::None,
+            Backoff::Uniform { low, high } => Self::Uniform { low, high },
+            Backoff::Exponential { base: TURNS_BASE, cap } => Self::Turns { cap },
+            Backoff::Exponential { base: STICKY_BASE, cap } => Self::Sticky { cap },
+            Backoff::Exponential { base, cap } => Self::Exponential { base, cap },
+        }
+    }
+}
+
+impl From<Policy> for Backoff {
+    fn from(policy: Policy) -> Self {
+        match policy {
+            Policy::None => Self::None,
+            Policy::Uniform { low, high } => Self::Uniform { low, high },
+            Policy::Turns { cap } => Self::Exponential { base: TURNS_BASE, cap },
+            Policy::Sticky { cap } => Self::Exponential { base: STICKY_BASE, cap },
+            // These bases would select another policy, and are a millisecond in effect.
+            Policy::Exponential { base: TURNS_BASE | STICKY_BASE, cap } => {
+                Self::Exponential { base: DEFAULT_BASE, cap }
+            }
+            Policy::Exponential { base, cap } => Self::Exponential { base, cap },
+        }
+    }
+}
+
+impl Policy {
+    pub(crate) const fn takes_turns(self) -> bool {
+        matches!(self, Self::Turns { .. } | Self::Sticky { .. })
+    }
+
+    pub(crate) const fn is_sticky(self) -> bool {
+        matches!(self, Self::Sticky { .. })
+    }
+
+    /// See [`Backoff::wait`].
+    pub(crate) fn wait(self, preemption_count: u32) -> RangeInclusive<Duration> {
+        let (base, cap) = match self {
+            Self::None => return Duration::ZERO..=Duration::ZERO,
+            Self::Uniform { low, high } => return low..=high.max(low),
+            Self::Exponential { base, cap } => (base, cap),
+            Self::Turns { cap } | Self::Sticky { cap } => (DEFAULT_BASE, cap),
+        };
+        let factor = 1u32.checked_shl(preemption_count).unwrap_or(u32::MAX);
+        Duration::ZERO..=base.saturating_mul(factor).min(cap)
+    }
+}
+
 impl fmt::Debug for Backoff {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::None => f.write_str("None"),
-            Self::Uniform { low, high } => write!(f, "Uniform {{ low: {low:?}, high: {high:?} }}"),
-            Self::Exponential { base, cap } => match *base {
-                TURNS_BASE => write!(f, "Turns {{ cap: {cap:?} }}"),
-                STICKY_BASE => write!(f, "Sticky {{ cap: {cap:?} }}"),
-                _ => write!(f, "Exponential {{ base: {base:?}, cap: {cap:?} }}"),
-            },
-        }
+        Policy::from(*self).fmt(f)
     }
 }
 
@@ -77,23 +129,6 @@ impl Backoff {
     /// The option `backoff=exponential`.
     pub(crate) const EXPONENTIAL: Self = Self::Exponential { base: DEFAULT_BASE, cap: DEFAULT_CAP };
 
-    pub(crate) const fn takes_turns(self) -> bool {
-        matches!(self, Self::Exponential { base: TURNS_BASE | STICKY_BASE, .. })
-    }
-
-    pub(crate) const fn is_sticky(self) -> bool {
-        matches!(self, Self::Exponential { base: STICKY_BASE, .. })
-    }
-
-    /// Has no effect on a policy without turns.
-    pub(crate) const fn set_sticky(&mut self, is_sticky: bool) {
-        if self.takes_turns()
-            && let Self::Exponential { base, .. } = self
-        {
-            *base = if is_sticky { STICKY_BASE } else { TURNS_BASE };
-        }
-    }
-
     /// The range of the delay after `preemption_count` consecutive preemptions, starting at 1.
     ///
     /// ```
@@ -107,15 +142,7 @@ impl Backoff {
     /// ```
     #[must_use]
     pub fn wait(&self, preemption_count: u32) -> RangeInclusive<Duration> {
-        match *self {
-            Self::None => Duration::ZERO..=Duration::ZERO,
-            Self::Uniform { low, high } => low..=high.max(low),
-            Self::Exponential { base, cap } => {
-                let base = if self.takes_turns() { DEFAULT_BASE } else { base };
-                let factor = 1u32.checked_shl(preemption_count).unwrap_or(u32::MAX);
-                Duration::ZERO..=base.saturating_mul(factor).min(cap)
-            }
-        }
+        Policy::from(*self).wait(preemption_count)
     }
 }
 
@@ -130,8 +157,16 @@ mod tests {
                 panic!("{policy:?} has no base");
             };
             let doubled = Backoff::Exponential { base: base * 2, cap };
-            assert!(policy.takes_turns() && !doubled.takes_turns());
+            assert!(Policy::from(policy).takes_turns() && !Policy::from(doubled).takes_turns());
             assert_eq!(doubled.wait(1).end().as_micros(), 4_000);
+        }
+    }
+
+    #[test]
+    fn no_base_turns_exponential_backoff_into_another_policy() {
+        for base in [TURNS_BASE, STICKY_BASE] {
+            let backoff = Backoff::from(Policy::Exponential { base, cap: DEFAULT_CAP });
+            assert_eq!(backoff, Backoff::EXPONENTIAL);
         }
     }
 }

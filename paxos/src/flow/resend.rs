@@ -6,12 +6,10 @@
 //! unanswered when a later probe is answered has therefore been lost, or its response has. All
 //! operations share the probes: a peer gets at most one per timeout.
 
-use crate::{Message, Paxos, ReadId, Timer, proposer::OWN_BALLOT_AUTHORITY};
+use crate::{Message, Paxos, ReadId, Timer, message::Purpose, proposer::OWN_BALLOT_AUTHORITY};
 use alloc::collections::BTreeMap;
 use consensus_core::{Effects, NodeId, Tally, contract::register::Key, sorted::SortedMap};
 
-/// The read number of probes, which no other read reaches. The round is the probe's number.
-pub(crate) const LOSS_PROBE_READ_NUMBER: u64 = u64::MAX;
 /// Not the empty key, which an application may well use. A value would only enlarge the `Report`.
 const PROBE_KEY: &[u8] = b"\0probe";
 
@@ -87,8 +85,7 @@ impl Paxos {
                 detector.position += 1;
                 probes.sent = detector.position;
                 let key = Key::from_static(PROBE_KEY);
-                let read =
-                    ReadId { boot: self.boot, number: LOSS_PROBE_READ_NUMBER, round: probes.sent };
+                let read = ReadId::new(self.boot, Purpose::LossProbe { probe_number: probes.sent });
                 effects.send_early(node, Message::Query { key, read }, OWN_BALLOT_AUTHORITY);
             }
         }
@@ -96,23 +93,23 @@ impl Paxos {
         self.loss_detector.overdue.insert(operation_number, request);
     }
 
-    /// Resends the overdue requests that `probe` has overtaken. Requests that are not overdue yet wait
+    /// Resends the overdue requests that a probe has overtaken. Requests that are not overdue yet wait
     /// for their timers, because a transport may reorder messages.
     pub(crate) fn on_loss_probe_answered(
         &mut self,
         from: NodeId,
-        probe: ReadId,
+        probe_number: u64,
         effects: &mut Effects<Self>,
     ) {
         let probes = self.loss_detector.peers.entry(from).or_default();
-        if probe.boot != self.boot || !(probes.answered + 1..=probes.sent).contains(&probe.round) {
+        if !(probes.answered + 1..=probes.sent).contains(&probe_number) {
             return;
         }
-        probes.answered = probe.round;
+        probes.answered = probe_number;
         let mut overdue = core::mem::take(&mut self.loss_detector.overdue);
         for (operation_number, request) in &mut overdue {
             if let Some(copy_position) = request.copy_positions.get_mut(&from)
-                && *copy_position < probe.round
+                && *copy_position < probe_number
             {
                 *copy_position = self.loss_detector.position;
                 self.resend_request(*operation_number, from, effects);

@@ -16,7 +16,7 @@ impl Paxos {
         let Some(proposal) = &mut slot_state.proposal else {
             return;
         };
-        if self.config.options().backoff.takes_turns() && !proposal.is_repair {
+        if self.config.policy().takes_turns() && !proposal.is_repair {
             // `start_phase1` picks a round above this one.
             proposal.ballot.round = slot_state.seniority.into();
             slot_state.seniority = slot_state.seniority.saturating_add(1);
@@ -32,7 +32,7 @@ impl Paxos {
 
     /// Whether to let the owner of a higher ballot finish.
     fn yields_to(&self, rival_ballot: Ballot) -> bool {
-        self.config.options().backoff.takes_turns()
+        self.config.policy().takes_turns()
             && rival_ballot.node != self.config.node()
             && !self.silent_peers.contains(&rival_ballot.node)
     }
@@ -43,20 +43,19 @@ impl Paxos {
         rival_ballot: Ballot,
         preemption_count: u32,
     ) -> RangeInclusive<Duration> {
-        let options = self.config.options();
         if !self.yields_to(rival_ballot) {
-            return options.backoff.wait(preemption_count);
+            return self.config.policy().wait(preemption_count);
         }
         // The rival's `Chosen` ends this wait, so the timer only covers a rival that has failed. It
         // grows in case the rival is merely slow.
-        let timeout = options.resend.saturating_mul(preemption_count.clamp(1, 8));
+        let timeout = self.config.options().resend.saturating_mul(preemption_count.clamp(1, 8));
         timeout..=timeout.saturating_mul(2)
     }
 
     /// Stops waiting for the turns of an unreachable node.
     pub(crate) fn skip_turns_of(&mut self, node: NodeId, effects: &mut Effects<Self>) {
-        let backoff = self.config.options().backoff;
-        if !backoff.takes_turns() {
+        let policy = self.config.policy();
+        if !policy.takes_turns() {
             return;
         }
         let waiting_slots = self.proposals_where(|proposal| {
@@ -64,7 +63,7 @@ impl Paxos {
         });
         for proposal in waiting_slots.into_iter().filter_map(|slot| self.slots.proposal(slot)) {
             effects
-                .set_timer(Timer::Retry(proposal.number), backoff.wait(proposal.preemption_count));
+                .set_timer(Timer::Retry(proposal.number), policy.wait(proposal.preemption_count));
         }
     }
 }

@@ -1,6 +1,9 @@
 //! `Algorithm` for Paxos: lets the simulator, the benchmarks and real nodes run it.
 
-use crate::{Backoff, Ballots, Config, GiveUp, Message, Options, Paxos, PaxosInvariants};
+use crate::{
+    Backoff, Ballots, Config, GiveUp, Message, Options, Paxos, PaxosInvariants,
+    flow::backoff::Policy,
+};
 use alloc::{
     string::{String, ToString},
     vec,
@@ -107,6 +110,16 @@ impl Algorithm for Paxos {
         let majority = consensus_core::majority(members.count());
         let quorum_size = |configured_size: Option<usize>| configured_size.unwrap_or(majority);
         quorum_size(options.phase1).max(quorum_size(options.phase2))
+    }
+
+    fn dependencies(options: &Options, members: &Members, _: NodeId) -> Vec<Dependency> {
+        // A repeated write skips phase 1.
+        let quorum_size = if Policy::from(options.backoff).is_sticky() {
+            options.phase2.unwrap_or(consensus_core::majority(members.count()))
+        } else {
+            Self::needed(options, members)
+        };
+        vec![Dependency::new("a quorum", members.iter(), quorum_size)]
     }
 
     fn read_dependencies(options: &Options, members: &Members, _: NodeId) -> Vec<Dependency> {

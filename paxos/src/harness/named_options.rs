@@ -1,6 +1,6 @@
 //! The options that can be set [by name](consensus_core::options).
 
-use crate::{Backoff, Ballots, GiveUp, Options};
+use crate::{Backoff, Ballots, GiveUp, Options, flow::backoff::Policy};
 use alloc::{vec, vec::Vec};
 use consensus_core::options::NamedOption;
 use core::time::Duration;
@@ -20,12 +20,13 @@ pub(crate) fn all() -> Vec<PaxosOption> {
                 _ => Backoff::TURNS,
             };
         }),
-        // Turns have no base, so this selects exponential back-off, as it always has.
-        PaxosOption::time("backoff_base", |options, value| {
-            if let Backoff::Exponential { base, .. } = &mut options.backoff {
-                *base = value;
+        PaxosOption::time("backoff_base", |options, base| {
+            if let Backoff::Exponential { cap, .. } = options.backoff {
+                options.backoff = Policy::Exponential { base, cap }.into();
             }
         })
+        // Turns have no base.
+        .implying("backoff", "exponential")
         .requiring("backoff=exponential", |options| {
             matches!(options.backoff, Backoff::Exponential { .. })
         }),
@@ -36,9 +37,13 @@ pub(crate) fn all() -> Vec<PaxosOption> {
         })
         .requiring("a back-off", |options| options.backoff != Backoff::None),
         PaxosOption::choice("sticky", "off|on", |options, value| {
-            options.backoff.set_sticky(value == "on");
+            if let Policy::Turns { cap } | Policy::Sticky { cap } = Policy::from(options.backoff) {
+                let policy =
+                    if value == "on" { Policy::Sticky { cap } } else { Policy::Turns { cap } };
+                options.backoff = policy.into();
+            }
         })
-        .requiring("backoff=turns", |options| options.backoff.takes_turns()),
+        .requiring("backoff=turns", |options| Policy::from(options.backoff).takes_turns()),
         PaxosOption::choice("ballots", "outrank|increment", |options, value| {
             options.ballots = match value {
                 "increment" => Ballots::Increment,

@@ -4,7 +4,7 @@
 use crate::cluster::*;
 use consensus_core::{
     Input, Members, NodeId, Protocol as _, Token,
-    contract::register::{Event, Request, Version},
+    contract::register::{Event, Reason, Request, Version},
     model::{Bounds, State, World},
     options,
     sim::{Settings, hold, manual_cluster::Node},
@@ -34,6 +34,48 @@ fn the_option_requires_turns() {
     let result =
         options::apply::<Paxos>(&mut parsed_options, [("sticky", "on"), ("backoff", "none")]);
     assert!(result.unwrap_err().to_string().contains("requires backoff=turns"));
+}
+
+#[test]
+fn a_base_selects_exponential_backoff_unless_another_policy_is_named() {
+    let parse = |assignments: &[(&str, &str)]| {
+        let mut parsed_options = Options::default();
+        let result = options::apply::<Paxos>(&mut parsed_options, assignments.iter().copied());
+        result.map(|()| format!("{:?}", parsed_options.backoff))
+    };
+    let base = ("backoff_base", "2ms");
+    for assignments in [&[base][..], &[("backoff", "exponential"), base]] {
+        assert_eq!(parse(assignments).unwrap(), "Exponential { base: 2ms, cap: 128ms }");
+    }
+    for policy in ["turns", "uniform", "none"] {
+        for assignments in [[("backoff", policy), base], [base, ("backoff", policy)]] {
+            let error = parse(&assignments).unwrap_err().to_string();
+            assert!(error.contains("requires backoff=exponential"), "{error}");
+        }
+    }
+    assert!(parse(&[("sticky", "on"), base]).is_err());
+}
+
+#[test]
+fn without_a_quorum_only_a_value_that_was_never_sent_is_rejected() {
+    for is_repeated in [false, true] {
+        let mut cluster = cluster_with(3, sticky_options());
+        if is_repeated {
+            skips_phase_1(&mut cluster, 1);
+        }
+        for peer in [2, 3] {
+            cluster.cut(1, peer);
+            cluster.input(1, Input::Unreachable(NodeId(peer)));
+        }
+        let token = cluster.propose_version(1, 1 + u64::from(is_repeated), "y");
+        cluster.run(std::time::Duration::from_secs(3));
+        let expected_event = if is_repeated {
+            Event::Undecided { token }
+        } else {
+            Event::Rejected { token, reason: Reason::NoQuorum }
+        };
+        assert_eq!(cluster.event_for(1, token), Some(&expected_event));
+    }
 }
 
 #[test]

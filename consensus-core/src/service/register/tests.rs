@@ -418,6 +418,23 @@ fn undecided_is_unknown_and_busy_is_a_rejection_unless_a_value_was_proposed() {
 }
 
 #[test]
+fn a_write_without_a_quorum_is_rejected_unless_its_value_may_be_chosen() {
+    let mut fixture = new_fixture(1);
+    fixture.call(&put("x"));
+    let (token, ..) = fixture.expect_proposal();
+    fixture.deliver(Event::Rejected { token, reason: Reason::NoQuorum });
+    assert_eq!(fixture.take_response().1, TRY_ANOTHER_NODE);
+    for (was_offered, response) in [(false, TRY_ANOTHER_NODE), (true, Answer::Unknown)] {
+        fixture.call(&compare_and_set(0, "x"));
+        let (token, ..) = fixture.expect_proposal();
+        fixture.deliver_superseded(token, 1, was_offered);
+        let token = fixture.expect_read();
+        fixture.deliver(Event::Undecided { token });
+        assert_eq!(fixture.take_response().1, response);
+    }
+}
+
+#[test]
 fn the_cache_is_bounded() {
     let limits = Limits { cached_keys_max: 2, ..Limits::default() };
     let mut fixture = fixture_with(1, limits);

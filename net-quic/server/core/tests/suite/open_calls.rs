@@ -119,6 +119,37 @@ fn a_paxos_node_rejects_only_the_calls_whose_quorum_it_lacks() {
 }
 
 #[test]
+fn a_sticky_paxos_node_completes_repeated_writes_with_a_write_quorum() {
+    Simulation::new(1).check(async |world| {
+        let options = paxos::Options {
+            phase1: Some(3),
+            phase2: Some(1),
+            backoff: paxos::Backoff::STICKY,
+            ..Default::default()
+        };
+        let client = start::<Paxos>(&world, 3, options).await;
+        let call = async |sequence, body| {
+            client.call_at(NodeId(1), CLIENT, Sequence(sequence), body, TIMEOUT).await.unwrap()
+        };
+        assert!(matches!(call(1, put("repeated")).await, Answer::Done(_)));
+        world.inject(&Fault::Isolate(Target::Node(NodeId(3))));
+        assert_eq!(call(2, get("repeated")).await, REJECTED, "an open read ends");
+        // The connection to node 3 times out.
+        sleep(Duration::from_secs(30)).await;
+        for sequence in [3, 5] {
+            assert!(matches!(call(0, Bytes::new()).await, Answer::Done(_)));
+            let response = call(sequence, put("repeated")).await;
+            assert!(matches!(response, Answer::Done(_)), "{response:?}");
+            assert_eq!(call(sequence + 1, put("new")).await, REJECTED, "it needs phase 1");
+        }
+        assert_eq!(call(7, get("repeated")).await, REJECTED);
+        world.heal();
+        sleep(Duration::from_secs(10)).await;
+        assert!(matches!(call(8, put("new")).await, Answer::Done(_)));
+    });
+}
+
+#[test]
 fn a_slow_link_is_not_a_lost_quorum() {
     Simulation::new(1).check(async |world| {
         let client = start::<Paxos>(&world, 3, paxos::Options::default()).await;
