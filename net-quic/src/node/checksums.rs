@@ -177,7 +177,8 @@ impl Checksums {
             tracing::error!(
                 group = self.group.0,
                 "replicas have diverged: at index {index}, node {node} has checksum {local_value:016x} and \
-                 node {reference_node} has {:016x}; replace the replica that differs from the majority",
+                 node {reference_node} has {:016x}; replace the replica that differs from the majority, \
+                 but keep its data directory: after an old copy has run, the majority may lack writes",
                 reference.value
             );
         }

@@ -81,7 +81,7 @@ pub use host::{GroupState, Host, HostSettings, HostedGroup, ReplicaSettings};
 pub use joins::Joins;
 pub use offline::{IntactDisk, OfflineDirectory};
 pub use old_copy::check_not_old_copy;
-pub(crate) use old_copy::stored_lineages;
+pub(crate) use old_copy::{stored_lineages, stored_partnerships};
 pub use participation::cluster_settings;
 pub use replica::{LogProtocol, ReplicaNode, start_replica};
 pub use settings::Settings;

@@ -14,7 +14,7 @@ use crate::{
     Endpoint,
     transport::lineage::{
         Lineage, Relation, Start,
-        witness::{Contacts, PeerDisk, Witness},
+        witness::{Contacts, Partnerships, PeerDisk, Witness},
     },
 };
 use consensus_core::{
@@ -63,29 +63,50 @@ codec! {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum ContactsRecord {
-    Contacts { written_in: Boot, contacts: Contacts },
+    /// Written by release 0.1.4.
+    Contacts {
+        written_in: Boot,
+        contacts: Contacts,
+    },
+    WithPartnerships {
+        written_in: Boot,
+        contacts: Contacts,
+        partnerships: Partnerships,
+    },
 }
 
 codec! {
-    ContactsRecord version 1 {
+    ContactsRecord version 2 {
         1 since 1 Control => Contacts { written_in, contacts },
+        2 since 2 Control => WithPartnerships { written_in, contacts, partnerships },
     }
 }
 
-/// The contacts of all starts before `boot`. Empty if they are unknown, because the previous start
-/// ran an older release or had a full disk.
-fn read_contacts(files: &dyn FileSystem, dir: &Path, boot: Boot) -> Contacts {
-    match CONTACTS_FILE.read(files, dir) {
-        Ok(Some(ContactsRecord::Contacts { written_in, contacts }))
-            if written_in.0.checked_add(1) == Some(boot.0) =>
-        {
-            contacts
+/// The contacts and partnerships of the starts before `boot`. The contacts are empty if they may be
+/// incomplete, because the previous start ran an older release or had a full disk.
+fn read_contacts(files: &dyn FileSystem, dir: &Path, boot: Boot) -> (Contacts, Partnerships) {
+    let (written_in, contacts, partnerships) = match CONTACTS_FILE.read(files, dir) {
+        Ok(Some(ContactsRecord::Contacts { written_in, contacts })) => {
+            (written_in, contacts, Vec::new())
         }
-        Ok(_) => Vec::new(),
+        Ok(Some(ContactsRecord::WithPartnerships { written_in, contacts, partnerships })) => {
+            (written_in, contacts, partnerships)
+        }
+        Ok(None) => return Default::default(),
         Err(error) => {
             tracing::warn!("{}", crate::explain(&error));
-            Vec::new()
+            return Default::default();
         }
+    };
+    let is_complete = written_in.0.checked_add(1) == Some(boot.0);
+    (if is_complete { contacts } else { Vec::new() }, partnerships)
+}
+
+/// The partnerships that a stopped node has stored in `dir`. Empty if the file is missing or damaged.
+pub(crate) fn stored_partnerships(dir: &Path) -> Partnerships {
+    match CONTACTS_FILE.read(&RealFileSystem, dir) {
+        Ok(Some(ContactsRecord::WithPartnerships { partnerships, .. })) => partnerships,
+        _ => Vec::new(),
     }
 }
 
@@ -220,7 +241,8 @@ impl LineageStore {
         own_lineage.generation += u64::from(is_accepted);
         *lock(&self.durable_lsns) = log.groups().collect();
         self.disk.get_or_init(|| log.disk);
-        self.witness.start(own_lineage, peers, &read_contacts(files, dir, log.boot));
+        let (contacts, partnerships) = read_contacts(files, dir, log.boot);
+        self.witness.start(own_lineage, peers, &contacts, &partnerships);
         match self.store() {
             // The node must start in order to free space. The periodic write tries again.
             Err(error) if is_disk_full(&error) && !is_accepted => {}
@@ -287,9 +309,10 @@ impl LineageStore {
         if let Some(evidence) = self.witness.evidence() {
             return self.write_marker(evidence);
         }
-        let contacts = ContactsRecord::Contacts {
+        let contacts = ContactsRecord::WithPartnerships {
             written_in: own_lineage.current_start.boot,
             contacts: self.witness.contacts(),
+            partnerships: self.witness.partnerships(),
         };
         let current_record =
             StoredRecord::Lineages { disk, own: own_lineage, peers: self.witness.peers() };
@@ -356,6 +379,7 @@ impl<C> Drop for CountingCompletion<C> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::transport::lineage::partners::Partnership;
 
     #[test]
     fn a_file_of_version_1_is_read() {
@@ -373,7 +397,23 @@ mod tests {
     fn contacts_of_version_1_are_read_only_by_the_next_start() {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/node/testdata/version-1");
         let contact = ((NodeId(3), DiskId(8)), Boot(1));
-        assert_eq!(read_contacts(&RealFileSystem, &dir, Boot(3)), [contact]);
-        assert_eq!(read_contacts(&RealFileSystem, &dir, Boot(4)), []);
+        assert_eq!(read_contacts(&RealFileSystem, &dir, Boot(3)), (vec![contact], vec![]));
+        assert_eq!(read_contacts(&RealFileSystem, &dir, Boot(4)), (vec![], vec![]));
+    }
+
+    #[test]
+    fn partnerships_of_version_2_are_read_by_any_later_start() {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/node/testdata/version-2");
+        let disk = (NodeId(3), DiskId(8));
+        let partnership = Partnership {
+            heard_at: 50,
+            joint_position: 60,
+            joint_boot: Boot(4),
+            connected_at: Some(70),
+        };
+        for (boot, contacts) in [(3, vec![(disk, Boot(1))]), (4, vec![])] {
+            let stored = read_contacts(&RealFileSystem, &dir, Boot(boot));
+            assert_eq!(stored, (contacts, vec![(disk, partnership)]));
+        }
     }
 }

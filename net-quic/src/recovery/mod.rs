@@ -182,6 +182,20 @@ pub enum RecoveryError {
         .0[1].display()
     )]
     ConflictingHistories([PathBuf; 2]),
+    /// These two survivors have formed quorums with different copies of one node's data directory.
+    #[error(
+        "{} and {} have different histories, because one of them has written on or with an old copy \
+         of node {node}. Each may hold acknowledged writes that the other lacks: pass only the \
+         directories of the history to keep (docs/operating/old-copy.md)",
+        dirs[0].display(),
+        dirs[1].display()
+    )]
+    ForkedHistories {
+        /// The two data directories.
+        dirs: [PathBuf; 2],
+        /// The node whose directory was copied.
+        node: consensus_core::NodeId,
+    },
 }
 
 /// The directory of `group` within the data directory `data_dir`.

@@ -2,8 +2,12 @@
 
 use super::RecoveryError;
 use crate::{
-    node::{StartError, check_not_old_copy, stored_lineages},
-    transport::lineage::{Lineage, Relation, Start, witness::PeerDisk},
+    node::{StartError, check_not_old_copy, stored_lineages, stored_partnerships},
+    transport::lineage::{
+        Lineage, Relation, Start,
+        partners::{Partner, find_fork},
+        witness::PeerDisk,
+    },
 };
 use consensus_core::{
     Boot,
@@ -30,8 +34,8 @@ pub fn find_old_copies(dirs: &[PathBuf]) -> BTreeMap<PathBuf, String> {
         .collect()
 }
 
-/// Checks that no two of `dirs` accuse each other. Terms and ballots of two histories cannot be
-/// compared, so the abandoned one could win.
+/// Checks that no two of `dirs` accuse each other, or have written with different copies of a disk.
+/// Terms and ballots of two histories cannot be compared, so the abandoned one could win.
 pub(super) fn check_one_history(dirs: &[&Path]) -> Result<(), RecoveryError> {
     if dirs.len() < 2 {
         return Ok(());
@@ -46,6 +50,45 @@ struct Directory<'a> {
     lineages: BTreeMap<PeerDisk, Lineage>,
     /// The lineage that a node would claim if it started here. `None` if the log is damaged.
     next_lineage: Option<Lineage>,
+    partners: Vec<Partner>,
+}
+
+/// The disks with which the stopped node on `own_disk` has written records, including that disk.
+fn read_partners(
+    path: &Path,
+    own_disk: PeerDisk,
+    lineages: &BTreeMap<PeerDisk, Lineage>,
+    boot: Boot,
+    position: Option<u64>,
+) -> Vec<Partner> {
+    let Some(mut own_lineage) = lineages.get(&own_disk).cloned() else {
+        return Vec::new();
+    };
+    // The file lags behind the log, and lacks the starts that found the disk full.
+    if let Some(position) = position.filter(|_| own_lineage.current_start.boot == boot) {
+        own_lineage.position = position;
+    }
+    let mut partners = Vec::new();
+    let mut last_joint_position = 0;
+    for (disk, partnership) in stored_partnerships(path) {
+        let Some(lineage) = lineages.get(&disk).cloned() else { continue };
+        let partnership = partnership.after_stop(own_lineage.position, lineage.current_start.boot);
+        if partnership.joint_position > 0 {
+            last_joint_position = last_joint_position.max(partnership.joint_position);
+            // Unlike a running node, recovery loses nothing by asking the operator to choose.
+            partners.push(Partner {
+                disk,
+                lineage,
+                joint_boot: partnership.joint_boot,
+                is_news: true,
+            });
+        }
+    }
+    if last_joint_position > 0 {
+        let joint_boot = own_lineage.boot_of_record(last_joint_position);
+        partners.push(Partner { disk: own_disk, lineage: own_lineage, joint_boot, is_news: true });
+    }
+    partners
 }
 
 impl<'a> Directory<'a> {
@@ -53,12 +96,14 @@ impl<'a> Directory<'a> {
         let log = wal::inspect(path).ok()?;
         let disk = (log.node, log.disk);
         let lineages = stored_lineages(path, log.node);
-        let next_lineage = wal::last_lsns(path).ok().map(|last_lsns| {
-            let position = last_lsns.values().map(|lsn| lsn.0).sum();
+        let last_lsns = wal::last_lsns(path).ok();
+        let position = last_lsns.map(|last_lsns| last_lsns.values().map(|lsn| lsn.0).sum());
+        let partners = read_partners(path, disk, &lineages, log.boot, position);
+        let next_lineage = position.map(|position| {
             let start = Start { boot: Boot(log.boot.0.saturating_add(1)), nonce: 0, position };
             lineages.get(&disk).map_or(Lineage::new(start), |own| own.followed_by(start))
         });
-        Some(Self { path, disk, lineages, next_lineage })
+        Some(Self { path, disk, lineages, next_lineage, partners })
     }
 
     fn is_rejected_by(&self, witness: &Self) -> bool {
@@ -73,8 +118,13 @@ impl<'a> Directory<'a> {
         let is_mutual = |other: &&Self| {
             other.path != self.path && self.is_rejected_by(other) && other.is_rejected_by(self)
         };
-        directories.iter().find(is_mutual).map_or(Ok(()), |other| {
-            Err(RecoveryError::ConflictingHistories([self.path, other.path].map(Path::to_owned)))
+        let paths = |other: &Self| [self.path, other.path].map(Path::to_owned);
+        if let Some(other) = directories.iter().find(is_mutual) {
+            return Err(RecoveryError::ConflictingHistories(paths(other)));
+        }
+        directories.iter().try_for_each(|other| match find_fork(&self.partners, &other.partners) {
+            Some(node) => Err(RecoveryError::ForkedHistories { dirs: paths(other), node }),
+            None => Ok(()),
         })
     }
 

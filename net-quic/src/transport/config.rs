@@ -14,7 +14,8 @@ use std::{collections::BTreeMap, net::SocketAddr, ops::RangeInclusive, time::Dur
 /// - 5: nodes compare their settings, and confirm each other's disks at bootstrap.
 /// - 6: nodes detect old copies and clones of each other's data directories.
 /// - 7: nodes exchange their verdicts on those directories, so that a minority stops no majority.
-pub const WIRE_VERSIONS: RangeInclusive<u8> = 1..=7;
+/// - 8: nodes find out whether they have written with different copies of a third node's directory.
+pub const WIRE_VERSIONS: RangeInclusive<u8> = 1..=8;
 
 /// Configuration of a node's endpoint.
 #[derive(Debug)]

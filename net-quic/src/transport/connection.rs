@@ -7,7 +7,7 @@ use crate::transport::frame::FrameReader;
 use crate::transport::group::DeliveryOutcome;
 use crate::transport::handshake::{CloseReason, EstablishedConnection};
 use crate::transport::hello::ClaimKind;
-use crate::transport::lineage::{exchange as lineage, witness::PeerPosition};
+use crate::transport::lineage::{exchange as lineage, witness::PeerProcess};
 use crate::transport::peer::{CLASSES, ConnectionRejected, Peer, incarnation_of, index_of_class};
 use crate::transport::shared::Shared;
 use crate::transport::stats::Counter;
@@ -16,10 +16,7 @@ use consensus_core::platform;
 use consensus_core::{Class, Decoder, Field, GroupId};
 use quinn::{Connection, ConnectionError, RecvStream};
 use std::{
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::{Arc, Mutex, PoisonError},
     time::{Duration, SystemTime},
 };
 use tokio::{
@@ -47,12 +44,13 @@ pub(crate) async fn run(
             let listed_at = established.hello.claim().standing.listed_at();
             shared.bootstrap.growth.observe(GroupId(0), listed_at);
         }
-        let peer_position = lineage_result?;
+        let peer_process = lineage_result?;
         let queue_epochs = attach(shared, &connection, &peer, &established, is_dialer).await?;
-        Ok::<_, CloseReason>((queue_epochs, peer_position))
+        Ok::<_, CloseReason>((queue_epochs, peer_process))
     };
     match attach_future.await {
-        Ok((queue_epochs, peer_position)) => {
+        Ok((queue_epochs, peer_process)) => {
+            let _open_connection = shared.witness.open_connection((node, established.hello.disk));
             shared.stats.add(Counter::PeersConnected, 1);
             bulk::allow_transfer_streams(&connection, &shared.limits);
             tracing::info!(peer = %node, boot = %established.hello.boot, "connected");
@@ -62,14 +60,12 @@ pub(crate) async fn run(
                 &peer,
                 established,
                 queue_epochs,
-                peer_position,
+                peer_process,
                 is_dialer,
             )
             .await;
             lineage::check_close_reason(shared, &connection, node);
             if peer.detach_connection(&connection, queue_epochs) {
-                // The peer may have stopped to be restored from a copy, so store its position now.
-                shared.witness.changed.notify_one();
                 match graceful_close_reason(&connection) {
                     Some(reason) => {
                         shared.stats.add(close_reason.counter, 1);
@@ -199,7 +195,7 @@ async fn serve(
     peer: &Arc<Peer>,
     established: EstablishedConnection,
     queue_epochs: [u64; 3],
-    peer_position: PeerPosition,
+    peer_process: Arc<PeerProcess>,
     is_dialer: bool,
 ) -> CloseReason {
     let mut tasks: JoinSet<Result<(), CloseReason>> = JoinSet::new();
@@ -231,9 +227,9 @@ async fn serve(
                     // In every wire version, a peer opens streams only if it accepts this lineage.
                     shared.witness.record_acceptance(peer.node);
                     let (shared, peer) = (Arc::clone(shared), Arc::clone(peer));
-                    let (opened_classes, peer_position) = (Arc::clone(&opened_classes), Arc::clone(&peer_position));
+                    let (opened_classes, peer_process) = (Arc::clone(&opened_classes), Arc::clone(&peer_process));
                     tasks.spawn(async move {
-                        read_stream(&shared, &peer, source, &peer_position, stream, &opened_classes).await
+                        read_stream(&shared, &peer, source, &peer_process, stream, &opened_classes).await
                     });
                 }
                 Err(error) => return CloseReason::new(Counter::PeersLost, error.to_string()),
@@ -288,7 +284,7 @@ async fn read_stream(
     shared: &Shared,
     peer: &Peer,
     source: MessageSource,
-    peer_position: &AtomicU64,
+    peer_process: &PeerProcess,
     mut stream: RecvStream,
     opened_classes: &Mutex<[bool; 3]>,
 ) -> Result<(), CloseReason> {
@@ -317,7 +313,7 @@ async fn read_stream(
         let mut frame_count = 0;
         while let Some(frame) = frames.next()? {
             if let Some(announced_position) = lineage::position_in(&frame) {
-                peer_position.fetch_max(announced_position, Relaxed);
+                shared.witness.record_position(peer_process, announced_position);
                 continue;
             }
             received_bytes += frame.len() + crate::transport::frame::PREFIX_BYTES;
@@ -330,6 +326,7 @@ async fn read_stream(
             batch.push(message);
         }
         if let Some(group) = group {
+            shared.witness.record_arrival(peer_process);
             shared.stats.record_received(class, frame_count, received_bytes);
             deliver(shared, peer, source, group, &mut batch).await?;
         }

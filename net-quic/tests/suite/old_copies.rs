@@ -15,6 +15,7 @@ use net_quic::{
     Role, member,
     membership::ChangeOptions,
     node::{self, Durability, ReplicaNode, ReplicaSettings, Settings, StartError},
+    recovery::find_old_copies,
     testing::TestDir,
 };
 use raft::Raft;
@@ -28,6 +29,8 @@ use tokio::time::{sleep, timeout};
 
 /// Long enough for every pair of nodes to have dialed each other.
 const CONNECT_TIME: Duration = Duration::from_secs(3);
+
+const NEWEST: u8 = *net_quic::WIRE_VERSIONS.end();
 
 /// Three running nodes. The tests copy the directory of node 3.
 struct Nodes {
@@ -132,9 +135,27 @@ impl Nodes {
         for id in 1..=3 {
             copy_directory(&nodes.dir.data(NodeId(id)), &nodes.drill_dir(id));
         }
-        nodes.start_all(&[1, 2, 3], true, 7).await;
+        nodes.start_all(&[1, 2, 3], true, NEWEST).await;
         nodes.stop_all().await;
         nodes
+    }
+
+    /// A stopped cluster with the sum 11. Node 3 and the drill directory of node 2 have the sum 1.
+    async fn after_missed_writes() -> Self {
+        let mut nodes = Self::new().await;
+        nodes.stop(3).await;
+        nodes.stop(2).await;
+        copy_directory(&nodes.dir.data(NodeId(2)), &nodes.drill_dir(2));
+        nodes.start(2).await;
+        assert_eq!(nodes.add(10).await, 11);
+        nodes.stop_all().await;
+        nodes
+    }
+
+    /// Adds `amount`, and returns the sum.
+    async fn add(&self, amount: u64) -> u64 {
+        let client = self.dir.client().unwrap();
+        add(&mut client.session(WAIT_LIMIT).await.unwrap(), amount).await
     }
 
     /// Checks that a node on `copy_dir` stops and stays stopped. Returns the evidence.
@@ -233,7 +254,7 @@ fn an_operator_can_accept_an_old_copy() {
 fn a_rolling_upgrade_raises_no_alarm() {
     in_virtual_time(async {
         let mut nodes = Nodes::new().await;
-        for max_version in [5, 6, 7] {
+        for max_version in [5, 6, 7, 8] {
             for id in 1..=3 {
                 nodes.stop(id).await;
                 // Release 0.1.2 has wire version 5, and does not write this file.
@@ -337,7 +358,9 @@ fn a_group_that_is_removed_reclaimed_and_added_again_raises_no_alarm() {
 #[test]
 fn a_node_from_a_restore_drill_does_not_stop_the_majority() {
     // If the real node 1 has not run since the copy, the others have no evidence against the drill.
-    for (real_nodes, version) in [(&[1, 2, 3][..], 7), (&[2, 3], 7), (&[1, 2, 3], 6)] {
+    for (real_nodes, version) in
+        [(&[1, 2, 3][..], NEWEST), (&[2, 3], NEWEST), (&[2, 3], 7), (&[1, 2, 3], 6)]
+    {
         in_virtual_time(async move {
             let mut nodes = Nodes::after_restore_drill().await;
             nodes.start_all(real_nodes, false, version).await;
@@ -365,14 +388,14 @@ fn deleting_the_marker_clears_a_wrong_verdict_but_not_a_right_one() {
     in_virtual_time(async {
         let mut nodes = Nodes::after_restore_drill().await;
         // No peer has met the real node 3 since the copy, so the drill looks like the newer history.
-        nodes.start_all(&[1], true, 7).await;
+        nodes.start_all(&[1], true, NEWEST).await;
         let data_dir = nodes.dir.data(NodeId(3));
         for _ in 0..2 {
             nodes.assert_stops_as_old_copy(&data_dir).await;
             fs::remove_file(data_dir.join("old-copy")).unwrap();
         }
         nodes.stop_all().await;
-        nodes.start_all(&[1, 2, 3], false, 7).await;
+        nodes.start_all(&[1, 2, 3], false, NEWEST).await;
         nodes.commit_command().await;
     });
 }
@@ -380,7 +403,7 @@ fn deleting_the_marker_clears_a_wrong_verdict_but_not_a_right_one() {
 #[test]
 fn an_accused_copy_forms_no_quorum_with_a_node_that_missed_the_fork() {
     // After a drill the accusation is mutual. Release 0.1.3 has wire version 6.
-    for (drill_count, version) in [(0, 6), (2, 7)] {
+    for (drill_count, version) in [(0, 6), (2, 7), (2, NEWEST)] {
         in_virtual_time(async move {
             let mut nodes = Nodes::new().await;
             nodes.stop_all().await;
@@ -418,12 +441,12 @@ fn a_healthy_node_votes_again_after_a_restart_or_once_its_accuser_is_repaired() 
     for restarted_node in [1, 2] {
         in_virtual_time(async move {
             let mut nodes = Nodes::after_restore_drill().await;
-            nodes.start_all(&[1, 2], false, 7).await;
+            nodes.start_all(&[1, 2], false, NEWEST).await;
             nodes.stop_all().await;
-            nodes.start_all(&[1], true, 7).await;
-            nodes.start_all(&[2], false, 7).await;
+            nodes.start_all(&[1], true, NEWEST).await;
+            nodes.start_all(&[2], false, NEWEST).await;
             nodes.stop(1).await;
-            nodes.start_all(&[3], false, 7).await;
+            nodes.start_all(&[3], false, NEWEST).await;
             let reason = nodes.running_nodes[&3].readiness().unwrap_err();
             assert!(reason.contains("node 2 withholds its votes"), "{reason}");
             if restarted_node == 2 {
@@ -439,7 +462,7 @@ fn a_healthy_node_votes_again_after_a_restart_or_once_its_accuser_is_repaired() 
 fn rejoin_fails_on_a_directory_from_a_drill_until_it_is_moved_away() {
     in_virtual_time(async {
         let mut nodes = Nodes::after_restore_drill().await;
-        nodes.start_all(&[1, 2, 3], false, 7).await;
+        nodes.start_all(&[1, 2, 3], false, NEWEST).await;
         nodes.stop(3).await;
         let id = NodeId(3);
         let data_dir = nodes.dir.data(id);
@@ -460,5 +483,100 @@ fn rejoin_fails_on_a_directory_from_a_drill_until_it_is_moved_away() {
         nodes.running_nodes.insert(3, node);
         nodes.stop(2).await;
         nodes.commit_command().await;
+    });
+}
+
+/// The example of `docs/operating/old-copy.md`, with each of its ways out.
+#[test]
+fn the_partner_of_an_old_copy_does_not_merge_with_the_partner_of_its_original() {
+    for keeps_original in [true, false] {
+        in_virtual_time(async move {
+            let mut nodes = Nodes::after_missed_writes().await;
+            nodes.start_all(&[2], true, NEWEST).await;
+            nodes.start_all(&[3], false, NEWEST).await;
+            assert_eq!(nodes.add(100).await, 101);
+            // The second time, all nodes know the conflict only from their files.
+            for sum in [201, 301] {
+                nodes.start_all(&[1], false, NEWEST).await;
+                let reason = nodes.running_nodes[&1].readiness().unwrap_err();
+                assert!(reason.contains("nodes 1 and 3 have different histories"), "{reason}");
+                assert!(reason.contains("old copy of node 2"), "{reason}");
+                assert_eq!(nodes.add(100).await, sum, "a minority stops no majority");
+                nodes.stop_all().await;
+                nodes.start_all(&[2], true, NEWEST).await;
+                nodes.start_all(&[3], false, NEWEST).await;
+            }
+            nodes.stop_all().await;
+            let [dir_1, dir_2, dir_3] = [1, 2, 3].map(|id| nodes.dir.data(NodeId(id)));
+            for other_dir in [dir_3.clone(), nodes.drill_dir(2)] {
+                let evidence = find_old_copies(&[dir_1.clone(), other_dir]);
+                assert!(evidence[&dir_1].contains("have different histories"), "{evidence:?}");
+            }
+            for dirs in [[dir_1, dir_2], [nodes.drill_dir(2), dir_3]] {
+                assert_eq!(find_old_copies(&dirs), BTreeMap::new());
+            }
+
+            let (kept_node, replaced_node, sum) =
+                if keeps_original { (1, 3, 11) } else { (3, 1, 301) };
+            nodes.start_all(&[2], !keeps_original, NEWEST).await;
+            nodes.start_all(&[kept_node], false, NEWEST).await;
+            let id = NodeId(replaced_node);
+            fs::rename(nodes.dir.data(id), nodes.dir.scratch("other-history")).unwrap();
+            let start = nodes.start_with(replaced_node, |_| {});
+            let options = (Default::default(), ChangeOptions::default());
+            let node = nodes.dir.rejoin::<Raft, _>(id, &options.0, &options.1, start).await;
+            nodes.running_nodes.insert(replaced_node, node.unwrap());
+            nodes.stop(2).await;
+            assert_eq!(nodes.add(0).await, sum);
+        });
+    }
+}
+
+#[test]
+fn deleting_the_contacts_overrides_a_conflict_of_histories() {
+    in_virtual_time(async {
+        let mut nodes = Nodes::after_missed_writes().await;
+        nodes.start_all(&[2], true, NEWEST).await;
+        nodes.start_all(&[3], false, NEWEST).await;
+        nodes.add(100).await;
+        nodes.stop_all().await;
+        for is_overridden in [false, true] {
+            if is_overridden {
+                fs::remove_file(nodes.dir.data(NodeId(3)).join("lineage-contacts")).unwrap();
+            }
+            nodes.start(1).await;
+            nodes.start(3).await;
+            let has_met = || {
+                let node = &nodes.running_nodes[&1];
+                let is_conflict = node.readiness().is_err_and(|text| text.contains("histories"));
+                if is_overridden { !node.round_trips().is_empty() } else { is_conflict }
+            };
+            until("the nodes have met", has_met).await;
+            nodes.stop_all().await;
+        }
+    });
+}
+
+#[test]
+fn a_node_that_has_only_met_an_old_copy_helps_to_stop_it() {
+    in_virtual_time(async {
+        let mut nodes = Nodes::after_missed_writes().await;
+        // Neither node starts an election before node 1 is back.
+        for (id, dir) in [(2, nodes.drill_dir(2)), (3, nodes.dir.data(NodeId(3)))] {
+            let node = nodes.start_with(id, |settings| {
+                settings.durability = Durability::fsync(dir);
+                settings.protocol =
+                    raft::Options::default().with_election_timeout(4 * CONNECT_TIME);
+            });
+            let node = node.await.unwrap();
+            nodes.running_nodes.insert(id, node);
+        }
+        until("they have met", || !nodes.running_nodes[&3].round_trips().is_empty()).await;
+        nodes.stop(3).await;
+        nodes.start_all(&[1, 3], false, NEWEST).await;
+        let mut copy = nodes.running_nodes.remove(&2).unwrap();
+        let error = timeout(WAIT_LIMIT, copy.wait()).await.unwrap().unwrap_err();
+        assert!(matches!(error, NodeError::Disk(DiskFailure::OldCopy { .. })), "{error}");
+        assert_eq!(nodes.add(0).await, 11);
     });
 }

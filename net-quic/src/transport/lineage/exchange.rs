@@ -1,7 +1,7 @@
 //! Exchanges lineages and positions on a connection between two nodes.
 //!
 //! After the hellos, each end sends its lineage and then its [`Verdict`] on the other's. Nothing is
-//! recorded and no message is read unless both accept.
+//! recorded and no message is read unless both accept, and their [partners](super::partners) agree.
 //!
 //! Release 0.1.3 sends no verdict. It accuses a peer by closing the connection with [`OLD_COPY`], and
 //! stops whenever it receives that code. So only a node with a majority behind it sends the code,
@@ -9,8 +9,9 @@
 
 use super::{
     Evidence, Lineage, Relation,
+    partners::{Partner, find_fork},
     verdict::Verdict,
-    witness::{PeerDisk, PeerPosition},
+    witness::{CONFLICT_ADVICE, PeerDisk, PeerProcess},
 };
 use crate::transport::{
     bulk::{self, TransferMessage},
@@ -27,7 +28,10 @@ use consensus_core::{NodeId, Wire, codec, majority, platform::NodeBug};
 use quinn::{Connection, ConnectionError};
 use std::{
     net::SocketAddr,
-    sync::atomic::Ordering::{Acquire, Relaxed, Release},
+    sync::{
+        Arc,
+        atomic::Ordering::{Acquire, Relaxed, Release},
+    },
     time::Duration,
 };
 use tokio::time::timeout;
@@ -36,7 +40,9 @@ use tokio::time::timeout;
 const LINEAGE_SINCE: u8 = 6;
 /// The first wire version in which nodes exchange verdicts.
 const VERDICT_SINCE: u8 = 7;
-/// Enough for a verdict that lists every disk that a node remembers.
+/// The first wire version in which nodes compare their partners.
+const PARTNERS_SINCE: u8 = 8;
+/// Enough for a verdict that lists every disk that a node remembers, and for its partners.
 const FRAME_BYTES_MAX: u32 = 64 << 10;
 
 /// How long a connected process has to respond when a later one connects from another address, in
@@ -46,7 +52,6 @@ const ORIGINAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Begins a frame with a position: the reserved group ID 2³² − 1, and a kind that no message has.
 const POSITION_TAG: [u8; 6] = [0xff, 0xff, 0xff, 0xff, 0x0f, 0];
 
-const CONFLICT_ADVICE: &str = "Keep all directories, and see docs/operating/old-copy.md";
 const STOP_MESSAGE: &str =
     "this node runs on an old copy or a clone of its data directory, and stops";
 
@@ -54,12 +59,14 @@ const STOP_MESSAGE: &str =
 enum Announcement {
     NoDisk,
     Disk { lineage: Lineage },
+    DiskAndPartners { lineage: Lineage, partners: Vec<Partner> },
 }
 
 codec! {
-    Announcement version 1 {
+    Announcement version 2 {
         1 since 1 Control => NoDisk {},
         2 since 1 Control => Disk { lineage },
+        3 since 2 Control => DiskAndPartners { lineage, partners },
     }
 }
 
@@ -72,7 +79,7 @@ pub(crate) async fn run(
     connection: &Connection,
     peer: &Peer,
     established: &mut EstablishedConnection,
-) -> Result<PeerPosition, CloseReason> {
+) -> Result<Arc<PeerProcess>, CloseReason> {
     check_not_stopped(shared)?;
     let witness = &shared.witness;
     let has_verdicts = established.version >= VERDICT_SINCE;
@@ -81,20 +88,27 @@ pub(crate) async fn run(
     // Without verdicts, the peer would record this lineage at once, and later reject the original.
     if !has_verdicts && let Some(accuser) = blocking_accuser() {
         let description = describe_withholding(shared.hello.node, peer.node, accuser);
-        witness.set_conflict(peer.node, description.clone());
-        return Err(CloseReason::new(Counter::StaleBoot, description));
+        return Err(record_conflict(shared, peer.node, description));
     }
     if established.version < LINEAGE_SINCE {
-        return Ok(PeerPosition::default());
+        return Ok(Arc::default());
     }
     let deadline = shared.limits.frame_deadline;
-    let announcement = witness
-        .own_lineage()
-        .map_or(Announcement::NoDisk, |lineage| Announcement::Disk { lineage });
-    let lineage = match send_and_receive(established, &announcement, deadline).await? {
-        Announcement::Disk { lineage } if !NodeBug::OldCopy.is_planted() => Some(lineage),
-        _ => None,
+    let own_partners = witness.partners_for(disk, established.hello.boot);
+    let announcement = match witness.own_lineage() {
+        None => Announcement::NoDisk,
+        Some(lineage) if established.version < PARTNERS_SINCE => Announcement::Disk { lineage },
+        Some(lineage) => Announcement::DiskAndPartners { lineage, partners: own_partners.clone() },
     };
+    let (lineage, forked_node) =
+        match send_and_receive(established, &announcement, deadline).await? {
+            _ if NodeBug::OldCopy.is_planted() => (None, None),
+            Announcement::NoDisk => (None, None),
+            Announcement::Disk { lineage } => (Some(lineage), None),
+            Announcement::DiskAndPartners { lineage, partners } => {
+                (Some(lineage), find_fork(&own_partners, &partners))
+            }
+        };
     let sent = match &lineage {
         Some(lineage) => judge(shared, connection, peer, &established.hello, lineage).await,
         None => Verdict::Accepted,
@@ -108,16 +122,15 @@ pub(crate) async fn run(
     } else {
         Verdict::Accepted
     };
-    let Some(description) =
-        describe_conflict(connection, shared.hello.node, peer.node, &sent, &received)
-    else {
+    let conflict = describe_conflict(connection, shared.hello.node, peer.node, &sent, &received)
+        .or_else(|| Some(describe_fork(shared.hello.node, peer.node, forked_node?)));
+    let Some(description) = conflict else {
         return match lineage {
             Some(lineage) => record(shared, peer, &established.hello, lineage),
-            None => Ok(PeerPosition::default()),
+            None => Ok(Arc::default()),
         };
     };
-    let close_reason = CloseReason::new(Counter::StaleBoot, &description);
-    witness.set_conflict(peer.node, description);
+    let close_reason = record_conflict(shared, peer.node, description);
     witness.record_verdict(peer.node, &received);
     if let Some(evidence) = received.objection()
         && witness.must_stop(peer.node, &sent, &received)
@@ -137,6 +150,13 @@ pub(crate) async fn run(
     // This also discards a demand to stop from a peer whose history this node rejects.
     close_reason.close_connection(connection);
     Err(close_reason)
+}
+
+/// Keeps `description` for readiness, and returns the reason for the log and for the peer.
+fn record_conflict(shared: &Shared, peer: NodeId, description: String) -> CloseReason {
+    let reason = CloseReason::new(Counter::StaleBoot, format!("{description}. {CONFLICT_ADVICE}"));
+    shared.witness.set_conflict(peer, description);
+    reason
 }
 
 fn check_not_stopped(shared: &Shared) -> Result<(), CloseReason> {
@@ -178,7 +198,7 @@ fn record(
     peer: &Peer,
     hello: &Hello,
     lineage: Lineage,
-) -> Result<PeerPosition, CloseReason> {
+) -> Result<Arc<PeerProcess>, CloseReason> {
     // Another peer may have stopped this node during the exchange.
     check_not_stopped(shared)?;
     let disk = (peer.node, hello.disk);
@@ -279,18 +299,27 @@ fn describe_conflict(
              copies of the cluster have run"
         ),
     };
-    Some(format!("{finding}. {CONFLICT_ADVICE}"))
+    Some(finding)
+}
+
+fn describe_fork(node: NodeId, peer: NodeId, forked_node: NodeId) -> String {
+    format!(
+        "nodes {} and {} have different histories, because one of them has written with an old \
+         copy of node {forked_node}. Each may hold acknowledged writes that the other lacks",
+        node.min(peer),
+        node.max(peer)
+    )
 }
 
 fn describe_accusation(peer: NodeId, evidence: &str) -> String {
     let evidence = evidence.escape_debug();
-    format!("node {peer} takes this node for an old copy: {evidence}. {CONFLICT_ADVICE}")
+    format!("node {peer} takes this node for an old copy: {evidence}")
 }
 
 fn describe_withholding(accused: NodeId, peer: NodeId, accuser: NodeId) -> String {
     format!(
         "node {accused} withholds its votes from node {peer}, because node {accuser} takes node \
-         {accused} for an old copy. {CONFLICT_ADVICE}"
+         {accused} for an old copy"
     )
 }
 
@@ -322,7 +351,8 @@ pub(crate) fn check_close_reason(shared: &Shared, connection: &Connection, peer:
     {
         let evidence = String::from_utf8_lossy(&close.reason);
         let description = describe_accusation(peer, &evidence);
-        shared.stats.count_and_warn(Counter::StaleBoot, peer, &description);
+        let warning = format!("{description}. {CONFLICT_ADVICE}");
+        shared.stats.count_and_warn(Counter::StaleBoot, peer, &warning);
         shared.witness.set_conflict(peer, description);
         // The fork is unknown, so no contact of an earlier start counts.
         shared.witness.record_accusation(peer, own_lineage.current_start.boot);

@@ -6,9 +6,10 @@
 
 use super::{
     Lineage, Start,
+    partners::{Partner, find_fork},
     standing::Standing,
     verdict::Verdict,
-    witness::{Contacts, PeerDisk, Witness},
+    witness::{Contacts, Partnerships, PeerDisk, Witness},
 };
 use consensus_core::{Boot, DiskId, NodeId};
 use std::collections::HashSet;
@@ -33,6 +34,7 @@ struct Directory {
     lineage: Lineage,
     peers: Vec<(PeerDisk, Lineage)>,
     contacts: Contacts,
+    partnerships: Partnerships,
     standing: Standing,
     is_marked: bool,
     /// One bit for each record. The rule sees neither this field nor those below.
@@ -45,12 +47,19 @@ struct Directory {
     rejected_by: [bool; 3],
     /// Whether any peer has accepted the current start.
     was_accepted: bool,
+    /// The peers with which this node has written during their last connection.
+    has_written_with: [bool; 3],
+    /// The records that were seen by the end of the last such connection.
+    joint_records: [u64; 3],
+    has_written_with_copy: [bool; 3],
+    /// The peers with which this node has written since it was last connected to the third node.
+    has_written_alone_with: [bool; 3],
 }
 
 impl Directory {
     fn witness(&self) -> Witness {
         let witness = Witness::default();
-        witness.start(self.lineage.clone(), self.peers.clone(), &self.contacts);
+        witness.start(self.lineage.clone(), self.peers.clone(), &self.contacts, &self.partnerships);
         witness.lock_standing().clone_from(&self.standing);
         witness
     }
@@ -65,6 +74,18 @@ struct Cluster {
 }
 
 type StopRule = fn(&Witness, NodeId, &Verdict, &Verdict) -> bool;
+type ForkRule = fn(&[Partner], &[Partner]) -> bool;
+
+#[derive(Clone, Copy)]
+struct Rules {
+    must_stop: StopRule,
+    must_separate: ForkRule,
+}
+
+const RULES: Rules = Rules {
+    must_stop: Witness::must_stop,
+    must_separate: |ours, theirs| find_fork(ours, theirs).is_some(),
+};
 
 fn disk(node: usize) -> PeerDisk {
     (NodeId(node as u16 + 1), DiskId(1))
@@ -76,6 +97,7 @@ impl Cluster {
             lineage: Lineage::new(Start { boot: Boot(1), nonce: 0, position: 0 }),
             peers: Vec::new(),
             contacts: Vec::new(),
+            partnerships: Vec::new(),
             standing: Standing::default(),
             is_marked: false,
             records: 0,
@@ -84,6 +106,10 @@ impl Cluster {
             partners: [0; 3],
             rejected_by: [false; 3],
             was_accepted: false,
+            has_written_with: [false; 3],
+            joint_records: [0; 3],
+            has_written_with_copy: [false; 3],
+            has_written_alone_with: [false; 3],
         };
         Self {
             directories: NODES.map(|_| vec![directory.clone()]),
@@ -109,7 +135,7 @@ impl Cluster {
         }
     }
 
-    fn apply(&mut self, step: Step, rule: StopRule) -> Result<(), &'static str> {
+    fn apply(&mut self, step: Step, rules: Rules) -> Result<(), &'static str> {
         match step {
             Step::Copy(node) => {
                 let original = self.directory(node);
@@ -134,6 +160,7 @@ impl Cluster {
             }
             Step::Write(node) => {
                 let index = self.active[node] as u64;
+                self.record_joint_write(node);
                 let directory = self.directory(node);
                 directory.records |= 1 << (2 * directory.lineage.position + index);
                 directory.lineage.position += 1;
@@ -143,9 +170,53 @@ impl Cluster {
                     }
                 }
             }
-            Step::Connect(a, b) => self.connect(a, b, rule)?,
+            Step::Connect(a, b) => self.connect(a, b, rules)?,
         }
         Ok(())
+    }
+
+    /// Stores the open connections of a node that is about to write. The next [`Directory::witness`]
+    /// ends them after that record, as a restart does.
+    fn record_joint_write(&mut self, node: usize) {
+        let is_connected = self.is_connected[node];
+        let active = self.active;
+        let directory = self.directory(node);
+        let witness = directory.witness();
+        let mut connections = Vec::new();
+        for peer in NODES.into_iter().filter(|peer| is_connected[*peer]) {
+            connections.push(witness.open_connection(disk(peer)));
+            directory.has_written_with[peer] = true;
+            directory.joint_records[peer] = directory.seen_records[peer];
+            directory.has_written_with_copy[peer] |= active[peer] == 1;
+            directory.has_written_alone_with[peer] |= !is_connected[3 - node - peer];
+        }
+        directory.partnerships = witness.partnerships();
+    }
+
+    /// Whether `a` and `b` reject each other because of what they have seen of the third node.
+    fn separates(&mut self, a: usize, b: usize, rule: ForkRule) -> Result<bool, &'static str> {
+        let third = 3 - a - b;
+        let [ours, theirs] = [(a, b), (b, a)].map(|(node, peer)| {
+            let boot = self.directory(peer).lineage.current_start.boot;
+            self.directory(node).witness().partners_for(disk(peer), boot)
+        });
+        let is_separated = rule(&ours, &theirs);
+        if is_separated != rule(&theirs, &ours) {
+            return Err("the two ends disagree");
+        }
+        let ends = [a, b].map(|node| &self.directories[node][self.active[node]]);
+        let is_fork = |[ours, theirs]: [u64; 2]| ours & !theirs != 0 && theirs & !ours != 0;
+        let has_seen_fork = is_fork(ends.map(|directory| directory.seen_records[third]));
+        let has_two_quorums = is_fork(ends.map(|directory| directory.joint_records[third]));
+        let has_used_copy = ends.iter().any(|directory| directory.has_written_with_copy[third]);
+        let was_alone = ends.iter().any(|directory| directory.has_written_alone_with[third]);
+        if !is_separated && has_two_quorums && was_alone {
+            return Err("the partner of a copy merges with the partner of its original");
+        }
+        if is_separated && !(has_seen_fork && has_used_copy && was_alone) {
+            return Err("two nodes are separated although they hold one history");
+        }
+        Ok(is_separated)
     }
 
     fn disconnect(&mut self, node: usize) {
@@ -164,10 +235,18 @@ impl Cluster {
         }
     }
 
-    fn connect(&mut self, a: usize, b: usize, rule: StopRule) -> Result<(), &'static str> {
+    fn connect(&mut self, a: usize, b: usize, rules: Rules) -> Result<(), &'static str> {
+        let rule = rules.must_stop;
         let from_a = self.judge(a, b);
         let from_b = self.judge(b, a);
         if from_a == Verdict::Accepted && from_b == Verdict::Accepted {
+            if self.separates(a, b, rules.must_separate)? {
+                return Ok(());
+            }
+            for (node, peer) in [(a, b), (b, a)] {
+                self.directory(node).has_written_with[peer] = false;
+                self.directory(node).has_written_alone_with[3 - a - b] = false;
+            }
             return self.admit(a, b).and_then(|()| self.admit(b, a));
         }
         let third = 3 - a - b;
@@ -218,6 +297,9 @@ impl Cluster {
         }
         directory.was_accepted = true;
         directory.seen_records[peer] = records;
+        if directory.has_written_with[peer] {
+            directory.joint_records[peer] = records;
+        }
         directory.partners[peer] |= u8::from(directory.has_started_since_copy) << peer_index;
         let witness = directory.witness();
         witness.observe(disk(peer), lineage, |_| Ok::<_, &str>(()))?;
@@ -226,6 +308,7 @@ impl Cluster {
         directory.peers = witness.peers();
         directory.peers.sort_by_key(|(disk, _)| *disk);
         directory.contacts = witness.contacts();
+        directory.partnerships = witness.partnerships();
         Ok(())
     }
 }
@@ -241,7 +324,7 @@ fn run_together(nodes: &[usize], index: usize) -> Vec<Step> {
 }
 
 /// Returns the number of states, or the first violation with its history.
-fn explore(rule: StopRule) -> Result<usize, String> {
+fn explore(rules: Rules) -> Result<usize, String> {
     // Forks take many steps to set up, so the search also begins after the common ones.
     let running = run_together(&NODES, 0);
     let copied = [&running[..], &NODES.map(Step::Copy)].concat();
@@ -251,11 +334,18 @@ fn explore(rule: StopRule) -> Result<usize, String> {
             prefixes.push([copied.clone(), run_together(drill, 1), run_together(real, 0)].concat());
         }
     }
+    // Node 2 misses records of node 1, with or without a restart of that node, and then meets its copy.
+    let meets_copy = vec![Step::Start(1, 1), Step::Connect(1, 2)];
+    for missed in
+        [run_together(&[0, 1], 0), vec![Step::Start(2, 0), Step::Write(0), Step::Write(1)]]
+    {
+        prefixes.push([copied.clone(), missed, meets_copy.clone()].concat());
+    }
     prefixes.push([copied, NODES.map(Step::Write).into(), run_together(&NODES, 1)].concat());
     let mut frontier = Vec::new();
     for prefix in prefixes {
         let mut cluster = Cluster::new();
-        prefix.iter().try_for_each(|step| cluster.apply(*step, rule))?;
+        prefix.iter().try_for_each(|step| cluster.apply(*step, rules))?;
         frontier.push((cluster, prefix));
     }
     let steps = NODES.map(|node| {
@@ -268,7 +358,7 @@ fn explore(rule: StopRule) -> Result<usize, String> {
             for step in steps.into_iter().flatten().filter(|step| cluster.is_enabled(*step)) {
                 let mut next = cluster.clone();
                 let history = [&history[..], &[step]].concat();
-                next.apply(step, rule).map_err(|violation| format!("{violation}: {history:?}"))?;
+                next.apply(step, rules).map_err(|violation| format!("{violation}: {history:?}"))?;
                 if visited.insert(next.clone()) {
                     frontier.push((next, history));
                 }
@@ -279,8 +369,8 @@ fn explore(rule: StopRule) -> Result<usize, String> {
 }
 
 #[test]
-fn no_majority_is_stopped_and_no_witness_admits_a_copy() {
-    let state_count = explore(Witness::must_stop).unwrap();
+fn no_majority_is_stopped_and_no_witness_admits_a_copy_or_its_partner() {
+    let state_count = explore(RULES).unwrap();
     println!("{state_count} states");
     assert!(state_count > 10_000);
 }
@@ -298,8 +388,35 @@ fn simpler_rules_fail() {
         ),
         (|_, _, _, _| false, "a lone copy keeps running"),
     ];
-    for (rule, expected) in rules {
-        let violation = explore(rule).unwrap_err();
+    for (must_stop, expected) in rules {
+        let violation = explore(Rules { must_stop, ..RULES }).unwrap_err();
+        assert!(violation.starts_with(expected), "{violation}");
+    }
+}
+
+#[test]
+fn simpler_comparisons_of_partners_fail() {
+    let rules: [(ForkRule, &str); 2] = [
+        // Release 0.1.4 compares nothing.
+        (|_, _| false, "the partner of a copy merges"),
+        // A node that has only met the copy counts as its partner.
+        (
+            |ours, theirs| {
+                let widen = |partners: &[Partner]| -> Vec<_> {
+                    let joint_boot = Boot(u32::MAX);
+                    partners
+                        .iter()
+                        .map(|partner| Partner { joint_boot, ..partner.clone() })
+                        .collect()
+                };
+                find_fork(&widen(ours), &widen(theirs)).is_some()
+            },
+            "two nodes are separated",
+        ),
+    ];
+    for (must_separate, expected) in rules {
+        let violation = explore(Rules { must_separate, ..RULES }).unwrap_err();
+        println!("{violation}");
         assert!(violation.starts_with(expected), "{violation}");
     }
 }

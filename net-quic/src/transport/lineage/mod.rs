@@ -11,12 +11,14 @@
 //! ```
 //!
 //! This file compares two lineages. `witness` holds what a node has seen, `verdict` decides which
-//! node stops, `standing` restricts an accused node that keeps running, `exchange` applies them to
-//! a connection, and `node::old_copy` stores the result.
+//! node stops, `standing` restricts an accused node that keeps running, and `partners` separates
+//! a copy's quorum from the original's. `exchange` applies them to a connection, and
+//! `node::old_copy` stores the result.
 
 pub(crate) mod exchange;
 #[cfg(test)]
 mod histories;
+pub(crate) mod partners;
 mod standing;
 #[cfg(test)]
 mod tests;
@@ -114,6 +116,11 @@ impl Lineage {
     /// The position that `boot` has reached in this history.
     fn end_position_of(&self, boot: Boot) -> u64 {
         self.start_after(boot).map_or(self.position, |next| next.position)
+    }
+
+    /// The boot that wrote the record at `position`. Zero if it is older than the remembered starts.
+    pub(crate) fn boot_of_record(&self, position: u64) -> Boot {
+        self.starts().rfind(|start| start.position < position).map_or(Boot(0), |start| start.boot)
     }
 
     fn last_common_start(&self, other: &Self) -> Option<Start> {
