@@ -45,9 +45,9 @@ pub struct Options {
     /// Maximum number of transactions in flight at a coordinator. Further ones are rejected as
     /// busy. At least 1. Default: 65,536.
     pub running_max: usize,
-    /// Maximum number of transactions that a participant tracks, including those that it retains
-    /// because another participant has not acknowledged an older one. It votes no on further ones.
-    /// At least 1. Default: 1,048,576.
+    /// Maximum number of one coordinator's transactions that a participant tracks, including those
+    /// that it retains because another participant has not acknowledged an older one. It votes no on
+    /// further ones. At least 1. Default: 1,048,576.
     pub parts_max: usize,
     /// Number of outcomes that a coordinator retains for clients after all participants have
     /// acknowledged them. Default: 4,096.

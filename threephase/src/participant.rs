@@ -67,8 +67,7 @@ impl ThreePhase {
             self.participant.newest_dropped_abort.get(&transaction.coordinator);
         let may_be_aborted =
             newest_dropped_abort.is_some_and(|dropped_abort| transaction <= *dropped_abort);
-        if may_be_aborted || self.participant.transactions.len() >= self.config.options().parts_max
-        {
+        if may_be_aborted || self.is_full_for(transaction.coordinator) {
             return self.send_vote(transaction, false, b"busy", effects);
         }
         let participation =
@@ -78,6 +77,17 @@ impl ThreePhase {
         // The request to the resource depends on no record and does not bind this node.
         let early_send_reason = Early::Authority(Lsn::ZERO);
         effects.emit_early(Event::Prepare { transaction, work }, early_send_reason);
+    }
+
+    /// Whether the participant tracks as many transactions of `coordinator` as it may. The limit is
+    /// not shared: only a coordinator's own messages discard its transactions, so those of an idle
+    /// one would keep out all others.
+    fn is_full_for(&self, coordinator: NodeId) -> bool {
+        let parts_max = self.config.options().parts_max;
+        let first = Transaction { coordinator, boot: Boot(0), sequence: 0 };
+        let last = Transaction { coordinator, boot: Boot(u32::MAX), sequence: u64::MAX };
+        let transactions = &self.participant.transactions;
+        transactions.len() >= parts_max && transactions.count_in(&(first..=last)) >= parts_max
     }
 
     fn send_vote(
@@ -215,7 +225,7 @@ impl ThreePhase {
             // An abort may overtake `CanCommit`, so remember it, except at the coordinator, which
             // has already sent that request. A full participant does not, or it would grow with
             // every transaction that it rejects.
-            let has_room = self.participant.transactions.len() < self.config.options().parts_max;
+            let has_room = !self.is_full_for(transaction.coordinator);
             let should_remember_abort = outcome == Outcome::Abort
                 && transaction.coordinator != self.config.node()
                 && !self.is_stale(transaction);

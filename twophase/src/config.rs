@@ -95,8 +95,8 @@ pub struct Options {
     /// of up to 30 s, and within 26 s after a long outage.
     pub inquire: Duration,
     /// Maximum number of transactions in flight at a coordinator. Further ones are rejected as
-    /// busy. A participant accepts no new `Prepare` while it tracks twice the larger of this and
-    /// `span_max`. At least 1. Default: 65,536.
+    /// busy. A participant accepts no new `Prepare` from a coordinator of whose transactions it tracks
+    /// twice the larger of this and `span_max`. At least 1. Default: 65,536.
     pub running_max: usize,
     /// Maximum number of transactions that may begin after the oldest one still in flight.
     /// Participants must retain their outcomes until that one has finished. At least 1. Default:

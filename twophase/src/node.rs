@@ -126,13 +126,8 @@ impl TwoPhase {
     fn on_message(&mut self, from: NodeId, message: Message, effects: &mut Effects<Self>) {
         match message {
             Message::Prepare { transaction, work, participants, presumption, oldest_live } => {
-                if from == transaction.coordinator && from == oldest_live.coordinator {
-                    self.forget_before(oldest_live);
-                    let progress = self.coordinator_progress.entry(from).or_default();
-                    progress.work.record(transaction, *self.now);
+                if self.accept_request(from, transaction, oldest_live, effects) {
                     self.on_prepare(transaction, work, participants, presumption, effects);
-                } else {
-                    self.counters.refused.foreign_transactions += 1;
                 }
             }
             Message::Vote { transaction, vote, boot } => {
@@ -161,13 +156,8 @@ impl TwoPhase {
                 self.on_acknowledge(from, transaction, effects);
             }
             Message::CommitOnePhase { transaction, work, boot, oldest_live } => {
-                if from == transaction.coordinator && from == oldest_live.coordinator {
-                    self.forget_before(oldest_live);
-                    let progress = self.coordinator_progress.entry(from).or_default();
-                    progress.work.record(transaction, *self.now);
+                if self.accept_request(from, transaction, oldest_live, effects) {
                     self.on_commit_one_phase(transaction, work, boot, effects);
-                } else {
-                    self.counters.refused.foreign_transactions += 1;
                 }
             }
             Message::Ended { transaction, outcome, reason } => {
@@ -196,6 +186,27 @@ impl TwoPhase {
                 self.resend_lost_work(from, effects);
             }
         }
+    }
+
+    /// Whether `from` may ask this participant to work on `transaction`. If so, notes what the
+    /// request shows about that coordinator.
+    fn accept_request(
+        &mut self,
+        from: NodeId,
+        transaction: Transaction,
+        oldest_live: Transaction,
+        effects: &mut Effects<Self>,
+    ) -> bool {
+        if from != transaction.coordinator || from != oldest_live.coordinator {
+            self.counters.refused.foreign_transactions += 1;
+            return false;
+        }
+        // The ID names the sender's incarnation. Its `Hello` may have been lost, and nothing else
+        // need show that it is back.
+        self.on_hello(from, transaction.boot, effects);
+        self.forget_before(oldest_live);
+        self.coordinator_progress.entry(from).or_default().work.record(transaction, *self.now);
+        true
     }
 
     fn on_request(&mut self, request: Request, effects: &mut Effects<Self>) {

@@ -2,6 +2,7 @@
 
 use crate::{
     Ballot, Message, Presumption, Record, Timer, TwoPhase,
+    coordinator::transaction_lower_bound,
     extensions::garbage::OldestRecord,
     message::{BUSY_REASON, NO_INCARNATION},
     participant_state::{InDoubtState, Participant, ParticipantTransaction, RedoEntry, State},
@@ -67,7 +68,7 @@ impl TwoPhase {
                 effects,
             );
         }
-        if self.participant.parts.len() as u64 >= self.parts_max() {
+        if self.is_full_for(transaction.coordinator) {
             if presumption == Presumption::Commit {
                 // Do not vote. A no vote that is not remembered could be followed by a yes vote,
                 // and the coordinator presumes commit once it has forgotten the abort. Without a
@@ -99,10 +100,16 @@ impl TwoPhase {
         effects.emit_early(Event::Prepare { transaction, work }, early_send_reason);
     }
 
-    /// Maximum number of transactions that the participant tracks, in flight and retained.
-    fn parts_max(&self) -> u64 {
+    /// Whether the participant tracks as many transactions of `coordinator` as it may, in flight and
+    /// retained. The limit is not shared: only a coordinator's own messages discard its transactions,
+    /// so those of an idle one would keep out all others.
+    fn is_full_for(&self, coordinator: NodeId) -> bool {
         let options = self.config.options();
-        options.span_max.max(options.running_max as u64).saturating_mul(2)
+        let parts_max = options.span_max.max(options.running_max as u64).saturating_mul(2);
+        let first = transaction_lower_bound(coordinator, Boot(0));
+        let last = Transaction { coordinator, boot: Boot(u32::MAX), sequence: u64::MAX };
+        let parts = &self.participant.parts;
+        parts.len() as u64 >= parts_max && parts.count_in(&(first..=last)) as u64 >= parts_max
     }
 
     fn send_vote(&mut self, transaction: Transaction, vote: Ballot, effects: &mut Effects<Self>) {
@@ -257,8 +264,7 @@ impl TwoPhase {
         // Until that is acknowledged, the coordinator's `oldest_live` cannot advance and this node
         // can discard nothing newer, so both would wait forever.
         let oldest_live = self.participant.oldest_live.get(&transaction.coordinator);
-        let is_full = self.participant.parts.len() as u64 >= self.parts_max();
-        if is_full && oldest_live != Some(&transaction) {
+        if oldest_live != Some(&transaction) && self.is_full_for(transaction.coordinator) {
             // The coordinator will resend the decision.
             return;
         }

@@ -47,9 +47,7 @@ impl TwoPhase {
         effects: &mut Effects<Self>,
     ) {
         if self.participant.backlogged_coordinators.remove(&coordinator) {
-            for transaction in self.in_doubt_with(coordinator) {
-                self.inquire(transaction, false, effects);
-            }
+            self.inquire_about_all(coordinator, effects);
         }
     }
 
@@ -170,20 +168,11 @@ impl TwoPhase {
         }
     }
 
-    /// Asks a restarted coordinator about all in-doubt transactions of its older incarnations.
+    /// Asks a coordinator that has restarted or reconnected about all its in-doubt transactions.
     /// Otherwise their locks would be held until the next scheduled inquiry, which may be seconds
     /// away.
-    pub(crate) fn inquire_after_coordinator_restart(
-        &mut self,
-        coordinator: NodeId,
-        boot: Boot,
-        effects: &mut Effects<Self>,
-    ) {
-        let older_id_range = transaction_lower_bound(coordinator, Boot(0))
-            ..transaction_lower_bound(coordinator, boot);
-        let older_transactions = self.participant.in_doubt.range(older_id_range);
-        let transactions: Vec<Transaction> = older_transactions.copied().collect();
-        for transaction in transactions {
+    pub(crate) fn inquire_about_all(&mut self, coordinator: NodeId, effects: &mut Effects<Self>) {
+        for transaction in self.in_doubt_with(coordinator) {
             self.inquire(transaction, false, effects);
         }
     }

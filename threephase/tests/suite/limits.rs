@@ -121,3 +121,26 @@ fn the_vote_timeout_and_the_delay_bound_may_have_their_maximum_values() {
         assert_eq!(cluster.answer(1), Some((Outcome::Commit, AbortReason::None)));
     }
 }
+
+/// Only a coordinator's next transaction shows that its earlier ones may be forgotten, so node 3
+/// retains the last burst of node 2.
+#[test]
+fn the_transactions_of_an_idle_coordinator_leave_room_for_another_coordinator() {
+    for restarts in [false, true] {
+        let options = Options { coordinator: None, parts_max: 10, ..Options::default() };
+        let mut cluster = Cluster::<ThreePhase>::new(3, &options);
+        for token in 1..=10 {
+            let work = [2, 3].map(|node| (NodeId(node), Bytes::new())).to_vec();
+            cluster.ask(2, Request::Begin { token: Token(token), work });
+        }
+        cluster.settle();
+        if restarts {
+            cluster.crash(3);
+            cluster.settle();
+        }
+        assert_eq!(cluster[3].protocol.status().parts, 10);
+        cluster.begin(1, &[1, 3]);
+        cluster.settle();
+        assert_eq!(cluster.answer(1), Some((Outcome::Commit, AbortReason::None)));
+    }
+}

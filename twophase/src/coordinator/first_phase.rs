@@ -284,7 +284,7 @@ impl TwoPhase {
             self.start_prepare(transaction, effects);
         }
         self.resend_prepares(from, boot, effects);
-        self.inquire_after_coordinator_restart(from, boot, effects);
+        self.inquire_about_all(from, effects);
         self.abort_abandoned(from, boot, effects);
     }
 

@@ -3,12 +3,12 @@
 use crate::presumptions::{Cluster, cluster, options_for};
 use bytes::Bytes;
 use consensus_core::{
-    Boot, Input, NodeId, Protocol as _, Token,
+    Boot, Input, Members, NodeId, Protocol as _,
     contract::atomic_commit::{AbortReason, Outcome, Request, Transaction, Vote},
-    sim::manual_cluster::first,
+    sim::manual_cluster::{Node, first},
 };
 use std::time::Duration;
-use twophase::{Ballot, Message, Options, Presumption, Timer};
+use twophase::{Ballot, Config, Message, Options, Presumption, Timer};
 
 /// Node 3 votes no and its vote is lost, or it has not voted. Node 2 asks it for the outcome, and
 /// aborts. After a restart node 3 is asked to vote again.
@@ -151,32 +151,31 @@ fn a_participant_asks_again_at_the_first_greeting_after_each_outage() {
     }
 }
 
+/// Node 3 has room for two transactions of node 1, whose own limits are higher.
+fn cluster_with_small_participant(presumption: Presumption) -> Cluster {
+    let options = Options { vote_rounds: 1, ..options_for(presumption) };
+    let mut cluster = cluster(3, &options);
+    let members = Members::new((1..=3).map(NodeId)).expect("distinct nodes");
+    let small_options = Options { span_max: 1, running_max: 1, ..options };
+    let config = Config::new(NodeId(3), members, small_options).expect("valid options");
+    cluster.start(3, Node::recover(config, []).expect("an empty disk"));
+    cluster.settle();
+    cluster
+}
+
 /// Under presumed commit, a full participant that voted no and forgot its vote could vote yes
 /// later, after the coordinator has forgotten the abort.
 #[test]
 fn a_full_participant_sends_no_vote_that_it_would_forget() {
-    let options = Options {
-        coordinator: None,
-        span_max: 1,
-        running_max: 1,
-        ..options_for(Presumption::Commit)
-    };
-    let mut cluster = cluster(4, &options);
-    for node in [1, 2, 4] {
-        let work = [node, 3].map(|n| (NodeId(n), Bytes::new())).to_vec();
-        let token = Token(1);
-        cluster.ask(node, Request::Begin { token, work });
-    }
+    let mut cluster = cluster_with_small_participant(Presumption::Commit);
+    (1..=3).for_each(|token| cluster.begin(token, &[1, 3]));
     let duplicate_message = cluster.network[2].clone();
-    (0..3).for_each(|_| {
-        cluster.deliver_to(3);
-    });
-    cluster.expire(3, Timer::Outcome(first(1)));
+    while cluster.deliver_to(3) {}
+    assert_eq!(cluster.network.len(), 2, "the third transaction gets no vote");
     cluster.settle();
     cluster.network.push(duplicate_message);
     cluster.settle();
-    let foreign_transaction = Transaction { coordinator: NodeId(4), ..first(1) };
-    cluster.expire(3, Timer::Outcome(foreign_transaction));
+    cluster.expire(3, Timer::Outcome(Transaction { sequence: 3, ..first(1) }));
     cluster.settle();
 }
 
@@ -203,42 +202,24 @@ fn a_no_that_its_participant_forgets_is_never_presumed_committed() {
     }
 }
 
-/// Each coordinator has aborted a transaction while node 3 was away, and forgets nothing newer
+/// The coordinator has aborted a transaction while node 3 was away, and forgets nothing newer
 /// before that is acknowledged. The newer transactions fill node 3.
 #[test]
 fn a_full_participant_acknowledges_the_oldest_abort() {
-    let options = Options {
-        coordinator: None,
-        span_max: 3,
-        running_max: 3,
-        vote_rounds: 1,
-        ..options_for(Presumption::Nothing)
-    };
-    let mut cluster = cluster(4, &options);
-    let begin = |cluster: &mut Cluster, node| {
-        let work = [node, 3].map(|n| (NodeId(n), Bytes::new())).to_vec();
-        let token = Token(1);
-        cluster.ask(node, Request::Begin { token, work });
-    };
-    let aborted_transaction = |node| Transaction { coordinator: NodeId(node), ..first(1) };
-    let coordinators = [1, 2, 4];
-    for node in coordinators {
-        begin(&mut cluster, node);
-        cluster.settle_without(&[3]);
-        cluster.expire(node, Timer::Votes(aborted_transaction(node)));
-        cluster.settle_without(&[3]);
-    }
-    for node in coordinators {
-        begin(&mut cluster, node);
-        begin(&mut cluster, node);
+    let mut cluster = cluster_with_small_participant(Presumption::Nothing);
+    cluster.begin(1, &[1, 3]);
+    cluster.settle_without(&[3]);
+    cluster.expire(1, Timer::Votes(first(1)));
+    cluster.settle_without(&[3]);
+    for token in 2..=4 {
+        cluster.begin(token, &[1, 3]);
         cluster.settle();
     }
-    assert_eq!(cluster.node(3).protocol.status().parts, 6);
-    for node in coordinators {
-        cluster.expire(node, Timer::Acknowledgements(aborted_transaction(node)));
-        cluster.settle();
-        assert_eq!(cluster.node(node).protocol.status().live, 0, "node {node}");
-    }
+    let reason = AbortReason::VotedNo { node: NodeId(3), reason: "busy".into() };
+    assert_eq!(cluster.answer(4), Some((Outcome::Abort, reason)));
+    cluster.expire(1, Timer::Acknowledgements(first(1)));
+    cluster.settle();
+    assert_eq!(cluster.node(1).protocol.status().live, 0);
 }
 
 /// Once the coordinator has restarted, neither the in-doubt participant nor the transactions that

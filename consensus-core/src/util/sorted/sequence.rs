@@ -10,7 +10,7 @@ use core::{
     fmt,
     hash::{Hash, Hasher},
     mem,
-    ops::{Bound, RangeBounds},
+    ops::{Bound, RangeBounds, RangeInclusive},
 };
 
 /// A key of a [`SequenceMap`].
@@ -224,6 +224,28 @@ impl<K: Sequential, V> SequenceMap<K, V> {
             .take_while(move |(key, _)| (Bound::Unbounded, end).contains(key))
             .map(|(key, value)| (key, value))
     }
+
+    /// The number of keys in `range`. Takes constant time if that is all of them, and otherwise one
+    /// step per page.
+    pub fn count_in(&self, range: &RangeInclusive<K>) -> usize {
+        let is_inside = |key: Option<&K>| key.is_some_and(|key| range.contains(key));
+        if is_inside(self.keys().next()) && is_inside(self.keys().next_back()) {
+            return self.len;
+        }
+        let (first_page_number, _) = locate(*range.start());
+        let mut count = 0;
+        for Page { entries, .. } in self.pages.values_from(first_page_number) {
+            let keys = || entries.iter().map(|(key, _)| key);
+            if keys().next() > Some(range.end()) {
+                break;
+            } else if is_inside(keys().next()) && is_inside(keys().next_back()) {
+                count += entries.len();
+            } else {
+                count += keys().filter(|key| range.contains(key)).count();
+            }
+        }
+        count
+    }
 }
 
 impl<K: PartialEq, V: PartialEq> PartialEq for SequenceMap<K, V> {
@@ -348,7 +370,9 @@ mod tests {
                 }
                 assert_eq!((map.len(), map.get(&other_key)), (model.len(), model.get(&other_key)));
                 let range = key.min(other_key)..key.max(other_key);
-                assert!(map.range(range.clone()).eq(model.range(range)));
+                assert!(map.range(range.clone()).eq(model.range(range.clone())));
+                let range = range.start..=range.end;
+                assert_eq!(map.count_in(&range), model.range(range).count());
             }
             // The model checker needs equality to be independent of the history.
             assert_eq!(map, SequenceMap::from_iter(model));
