@@ -451,7 +451,8 @@ impl Gateway {
             return;
         };
         let shard = call.outstanding_requests.remove(&request_id).unwrap_or_default();
-        self.on_shard_heard(now, shard);
+        let call_age = now.since(call.started_at);
+        self.on_call_reply(now, shard, call_age);
         let Some(call) = self.pending_calls.get_mut(&call_number) else {
             return;
         };

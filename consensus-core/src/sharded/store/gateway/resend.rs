@@ -10,6 +10,11 @@ use super::{
 use crate::{NodeId, Time, Wire as _, kv::encode, sharded::Request};
 use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
+use core::time::Duration;
+
+/// How long a probe may take while no round trip has been measured: TCP's initial timeout
+/// (RFC 6298 §2).
+const INITIAL_SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The probes of one shard.
 #[derive(Debug, Default)]
@@ -19,6 +24,19 @@ pub(super) struct Probes {
     last_sent_at: Option<Time>,
     /// When the first probe after the shard's latest reply was sent.
     silent_since: Option<Time>,
+    /// An upper bound on the round trip to the shard's host. A probe's reply replaces it. Any other
+    /// reply includes the shard's work, and so can only lower it.
+    round_trip: Option<Duration>,
+}
+
+impl Probes {
+    /// Whether a probe has had no reply for longer than the link explains.
+    fn is_overdue(&self, now: Time) -> bool {
+        let timeout = self
+            .round_trip
+            .map_or(INITIAL_SILENCE_TIMEOUT, |round_trip| RESEND_TIMEOUT + 2 * round_trip);
+        self.silent_since.is_some_and(|since| now.since(since) >= timeout)
+    }
 }
 
 impl PendingCall {
@@ -78,8 +96,7 @@ impl Gateway {
             return false;
         };
         let shard = coordinator_of(steps, self.shard_count);
-        let silent_since = self.probes.get(&shard).and_then(|probes| probes.silent_since);
-        let is_silent = silent_since.is_some_and(|since| now.since(since) >= RESEND_TIMEOUT);
+        let is_silent = self.probes.get(&shard).is_some_and(|probes| probes.is_overdue(now));
         *held_for = is_silent.then_some(shard);
         if is_silent {
             self.probe(now, shard, out);
@@ -88,8 +105,15 @@ impl Gateway {
         is_silent
     }
 
+    /// Notes that `shard` has replied to a call that began `call_age` ago.
+    pub(super) fn on_call_reply(&mut self, now: Time, shard: NodeId, call_age: Duration) {
+        let round_trip = &mut self.probes.entry(shard).or_default().round_trip;
+        *round_trip = Some(round_trip.map_or(call_age, |round_trip| round_trip.min(call_age)));
+        self.on_shard_heard(now, shard);
+    }
+
     /// Ends the silence of `shard`, and wakes the transactions that were held back.
-    pub(super) fn on_shard_heard(&mut self, now: Time, shard: NodeId) {
+    fn on_shard_heard(&mut self, now: Time, shard: NodeId) {
         if self.probes.get_mut(&shard).and_then(|probes| probes.silent_since.take()).is_none() {
             return;
         }
@@ -113,7 +137,9 @@ impl Gateway {
         else {
             return;
         };
-        probes.unanswered.retain(|(id, _)| *id > probe_id);
+        while let Some((_, sent_at)) = probes.unanswered.pop_front_if(|(id, _)| *id <= probe_id) {
+            probes.round_trip = Some(now.since(sent_at));
+        }
         // A new incarnation has none of the requests, and a host of release 0.1.3 lists none.
         let reply = body.and_then(|body| Reply::decode(body).ok());
         let working_ids = reply.map(Reply::into_working_ids).unwrap_or_default();
@@ -128,6 +154,8 @@ impl Gateway {
         shard: NodeId,
         out: &mut GatewayOutput<'_>,
     ) {
+        // The new host may be further away.
+        self.probes.entry(shard).or_default().round_trip = None;
         self.resend_lost(now, shard, |_| true, out);
     }
 

@@ -116,19 +116,29 @@ fn answer_probes(gateway: &mut Gateway, reply: &Reply, out: &mut GatewayOutput<'
 
 #[test]
 fn a_transaction_waits_at_the_gateway_while_its_shard_is_silent() {
-    let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
-    let (mut requests, mut responses) = (Vec::new(), Vec::new());
-    let mut out = GatewayOutput { requests: &mut requests, responses: &mut responses };
-    gateway.call(Time::ZERO, large_write_call(ClientId(1)), &mut out);
-    gateway.wake(Time::ZERO + RESEND_TIMEOUT, &mut out);
-    gateway.abandon(CallId(1));
-    out.requests.clear();
+    for (round_trip_ms, timeout_ms) in [(Some(0), 100), (Some(600), 1_300), (None, 1_000)] {
+        let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
+        let (mut requests, mut responses) = (Vec::new(), Vec::new());
+        let mut out = GatewayOutput { requests: &mut requests, responses: &mut responses };
+        if let Some(round_trip) = round_trip_ms.map(Duration::from_millis) {
+            gateway.on_call_reply(Time::ZERO, shard_of(b"key", SHARD_COUNT), round_trip);
+        }
+        gateway.call(Time::ZERO, large_write_call(ClientId(1)), &mut out);
+        gateway.wake(Time::ZERO + RESEND_TIMEOUT, &mut out);
+        gateway.abandon(CallId(1));
+        out.requests.clear();
 
-    gateway.call(Time::ZERO + 2 * RESEND_TIMEOUT, large_write_call(ClientId(2)), &mut out);
-    assert!(matches!(shard_requests(out.requests)[..], [(_, ShardRequest::Read { .. })]));
-    let now = answer_probes(&mut gateway, &Reply::working(Vec::new()), &mut out);
-    gateway.wake(now, &mut out);
-    assert!(matches!(shard_requests(out.requests)[..], [(_, ShardRequest::Transact { .. })]));
+        let time_at = |silence_ms| Time::ZERO + RESEND_TIMEOUT + Duration::from_millis(silence_ms);
+        gateway.call(time_at(timeout_ms - 1), large_write_call(ClientId(2)), &mut out);
+        assert!(matches!(shard_requests(out.requests)[..], [(_, ShardRequest::Transact { .. })]));
+        gateway.abandon(CallId(1));
+
+        gateway.call(time_at(timeout_ms), large_write_call(ClientId(3)), &mut out);
+        assert!(matches!(shard_requests(out.requests)[..], [(_, ShardRequest::Read { .. })]));
+        let now = answer_probes(&mut gateway, &Reply::working(Vec::new()), &mut out);
+        gateway.wake(now, &mut out);
+        assert!(matches!(shard_requests(out.requests)[..], [(_, ShardRequest::Transact { .. })]));
+    }
 }
 
 #[test]
