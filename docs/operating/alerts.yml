@@ -1,5 +1,5 @@
 # docs/operating/alerts.md says how to respond to each alert. Each cluster needs its own `job`, whose name begins with
-# `consensus`. The rules work with and without the label `group`, which only nodes with several groups have.
+# `consensus`. The rules work with and without the labels `group` and `shard`, which only some nodes have.
 groups:
   - name: consensus
     rules:
@@ -44,21 +44,29 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no connection to node {{ $labels.peer }}"
 
+      - alert: ConsensusOldCopy
+        # The nodes that are ready may be those that lack acknowledged writes.
+        expr: consensus_peer_history_conflict == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} and node {{ $labels.peer }} stay apart because of an old copy of a data directory: delete nothing"
+
       - alert: ConsensusNodeBehind
         # Without the offset every node would seem to lag, because nodes are not scraped at the same moment.
         expr: >-
-          max by (job, group) (consensus_log_committed_index offset 1m)
-          - on (job, group) group_right () consensus_log_applied_index > 0
+          max by (job, group, shard) (consensus_log_committed_index offset 1m)
+          - on (job, group, shard) group_right () consensus_log_applied_index > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} lacks {{ $value }} entries{{ with $labels.group }} of group {{ . }}{{ end }} that were committed a minute ago"
+          summary: "{{ $labels.instance }} lacks {{ $value }} entries{{ with $labels.group }} of group {{ . }}{{ end }}{{ with $labels.shard }} of shard {{ . }}{{ end }} that were committed a minute ago"
 
       - alert: ConsensusLeaderChangesOften
-        expr: max by (job, group) (consensus_epoch) - max by (job, group) (consensus_epoch offset 10m) > 5
+        expr: max by (job, group, shard) (consensus_epoch) - max by (job, group, shard) (consensus_epoch offset 10m) > 5
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}{{ with $labels.group }}, group {{ . }}{{ end }}: {{ $value }} elections in ten minutes"
+          summary: "{{ $labels.job }}{{ with $labels.group }}, group {{ . }}{{ end }}{{ with $labels.shard }}, shard {{ . }}{{ end }}: {{ $value }} elections in ten minutes"
 
       - alert: ConsensusDiskFull
         expr: max without (group) (consensus_disk_full) == 1
@@ -109,6 +117,13 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }}: {{ $value | humanize1024 }}B of disk headroom are left before writes stop"
+
+      - alert: ConsensusMemoryNearlyFull
+        # Memory peaks during snapshots and elections. All replicas reach the limit at about the same size of the state.
+        expr: max_over_time(process_resident_memory_bytes[30m]) / consensus_memory_limit_bytes > 0.7
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has used {{ $value | humanizePercentage }} of its memory"
 
       - alert: ConsensusDiskSlow
         expr: >-

@@ -106,6 +106,19 @@ pub struct ReplicaStatus {
     pub stages_us: BTreeMap<String, f64>,
     /// `None` without a replicated state machine.
     pub checksums: Option<ChecksumsStatus>,
+    /// The shards that this node leads, and that have rejected their last membership change.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rejected_changes: Vec<RejectedChangeStatus>,
+}
+
+/// Why a shard has rejected a membership change.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RejectedChangeStatus {
+    /// The shard.
+    pub shard: u16,
+    /// The node that is down or has not caught up.
+    pub awaits: u16,
 }
 
 /// A replica's replicated log.

@@ -1,7 +1,7 @@
 //! A node's knowledge of its own disk, and the claim that it sends to peers.
 
 use crate::{
-    DiskId, Index, NodeId,
+    DiskId, Epoch, Index, NodeId,
     contract::replicated_log::{Member, Membership},
     service::Group,
 };
@@ -154,6 +154,12 @@ pub struct Roster {
     pub leader_commit_index: Option<Index>,
     /// The standing of the replica's own disk.
     pub standing: Standing,
+    /// The replica's epoch, if the log is nested in another protocol, as with shards. Otherwise
+    /// [`Algorithm::view`](crate::Algorithm::view) has it. Only for operators.
+    pub epoch: Option<Epoch>,
+    /// The lagging node because of which this replica, as a shard's leader, has rejected the last
+    /// membership change. Only for operators.
+    pub change_awaits: Option<NodeId>,
 }
 
 impl Roster {
@@ -165,7 +171,16 @@ impl Roster {
         committed: Index,
         standing: Standing,
     ) -> Self {
-        Self { log: 0, members, index, committed, leader_commit_index: Some(committed), standing }
+        Self {
+            log: 0,
+            members,
+            index,
+            committed,
+            leader_commit_index: Some(committed),
+            standing,
+            epoch: None,
+            change_awaits: None,
+        }
     }
 
     /// The roster of `node` for a protocol that has no [rosters](crate::Algorithm::rosters) of its

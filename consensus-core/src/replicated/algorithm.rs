@@ -154,9 +154,9 @@ impl<H: Hosting> Algorithm for Replicated<H> {
         )
     }
 
-    /// Only for readiness. The membership is fixed, so admission uses no rosters.
+    /// Only for readiness and metrics. The membership is fixed, so admission uses no rosters.
     fn rosters(&self) -> Vec<Roster> {
-        self.replica().map_or_else(Vec::new, |host| host.replica().rosters())
+        self.replica().map_or_else(Vec::new, Host::rosters)
     }
 
     fn warning(&self) -> Option<String> {

@@ -84,6 +84,8 @@ pub(crate) struct Host<G: LogAlgorithm, P: Algorithm> {
     pub(crate) leader: Option<NodeId>,
     /// This replica has requested a leadership transfer, which is still pending.
     pub(crate) is_transfer_pending: bool,
+    /// See [`Roster::change_awaits`](crate::admission::Roster::change_awaits).
+    pub(super) change_awaits: Option<NodeId>,
     /// The requested transfer target, until the group rejects it.
     pub(super) transfer_target: Option<NodeId>,
     pub(super) epoch: Epoch,
@@ -254,6 +256,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             role: Role::Idle,
             leader: None,
             is_transfer_pending: false,
+            change_awaits: None,
             transfer_target: None,
             epoch: Epoch::ZERO,
             latest_incarnation: (Boot(0), None),

@@ -10,7 +10,8 @@ use super::{
 };
 use crate::{
     Algorithm, Boot, Effects, Epoch, Index, Input, Lsn, NodeId, Protocol, Time, Token, Wire,
-    contract::replicated_log::{Event, MemberChange, Request},
+    admission::Roster,
+    contract::replicated_log::{Event, MemberChange, Reason, Request},
     log::{Commands, EntryKind, Run, growth},
 };
 use alloc::{boxed::Box, vec::Vec};
@@ -64,6 +65,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                 let (epoch, leader) = (*epoch, *leader);
                 (self.epoch, self.leader) = (epoch, leader);
                 self.is_transfer_pending &= leader.is_none();
+                self.change_awaits = None;
                 let is_leader = leader == Some(self.config.node);
                 if !is_leader || self.role.epoch() != Some(epoch) {
                     self.end_incarnation();
@@ -78,6 +80,10 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                     hosted.on_read_ready(*token, *index);
                 }
             }
+            Event::Rejected {
+                token: Some(MEMBER_CHANGE_TOKEN),
+                reason: Reason::TooFarBehind { node },
+            } => self.change_awaits = Some(*node),
             Event::Appended { token: MEMBER_CHANGE_TOKEN, .. }
             | Event::Rejected { token: Some(MEMBER_CHANGE_TOKEN), .. } => {}
             // If a proposal of this incarnation was appended in another epoch, this machine was
@@ -129,10 +135,21 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
 
     /// Proposes a membership change, unless the membership is no longer that of entry `membership_index`.
     pub(crate) fn change_members(&mut self, membership_index: Index, change: MemberChange) {
+        self.change_awaits = None;
         if matches!(self.members(), Some((_, index, true)) if index == membership_index) {
             let (token, changes) = (MEMBER_CHANGE_TOKEN, alloc::vec![change]);
             self.group_requests.push(Request::ChangeMembers { token, changes });
         }
+    }
+
+    /// The rosters of the group's replica, with what operators need to know about a nested log.
+    pub(crate) fn rosters(&self) -> Vec<Roster> {
+        let mut rosters = self.replica().rosters();
+        for roster in &mut rosters {
+            roster.epoch = Some(self.replica().leader_epoch());
+            roster.change_awaits = self.change_awaits;
+        }
+        rosters
     }
 
     fn request_transfer(&mut self, target: Option<NodeId>) {

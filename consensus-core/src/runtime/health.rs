@@ -4,12 +4,12 @@ use super::{
     event_count::lock,
     housekeeping::Housekeeping,
     pump::{Pump, ServicePlacement},
-    stats::{Counters, Status},
+    stats::{Counters, Status, StatusDetails},
     transport::Transport,
 };
 use crate::{
     Algorithm, Epoch, GroupId, NodeId, Time, admission::Roster, contract::replicated_log::LogView,
-    platform::NodeBug,
+    platform::NodeBug, service::Compaction,
 };
 use alloc::{
     format,
@@ -190,6 +190,19 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         oldest_write.map_or(Duration::ZERO, |(_, submitted_at)| now.since(*submitted_at))
     }
 
+    /// See [`Watch::state_bytes`](super::Watch::state_bytes).
+    fn state_bytes(&self) -> Option<u64> {
+        let compaction = self.snapshot_reports.as_ref().and_then(|reports| reports.compaction());
+        if let Some(Compaction::Snapshot { state_bytes, growth_bytes, .. }) = compaction {
+            return Some(state_bytes + growth_bytes);
+        }
+        if let Some((_, checkpoint_bytes)) = self.protocol.checkpoint() {
+            return Some(checkpoint_bytes as u64);
+        }
+        let log_usage = self.record_writer.disk.usage().filter(|_| self.schedules_rewrites())?;
+        Some(log_usage.length().saturating_sub(log_usage.unused))
+    }
+
     pub(super) fn publish_status(&self, now: Time) {
         let counters = &self.counters;
         if let Some(unresolved) = self.protocol.unresolved() {
@@ -209,6 +222,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         // Before the status, so that no reader combines a new leader with a stale lag.
         let rosters = self.protocol.rosters();
         update_lag(counters, &rosters, log_view.as_ref(), leader.is_some());
+        *lock(&counters.details) = StatusDetails { rosters, state_bytes: self.state_bytes() };
         self.status_tx.send_replace(Status {
             at: now,
             protocol: description,

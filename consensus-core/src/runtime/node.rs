@@ -578,6 +578,20 @@ impl Watch {
         lock(&self.counters.waits.catch_up).leader_committed()
     }
 
+    /// The roster of each replicated log of this node, such as its shards, as of the last status.
+    #[must_use]
+    pub fn rosters(&self) -> Vec<Roster> {
+        lock(&self.counters.details).rosters.clone()
+    }
+
+    /// The size of the last snapshot or checkpoint plus the changes since, as of the last status.
+    /// For a protocol that has neither, the size of its log. `None` if it is unknown, as for a
+    /// replicated log that takes no snapshots.
+    #[must_use]
+    pub fn state_bytes(&self) -> Option<u64> {
+        lock(&self.counters.details).state_bytes
+    }
+
     /// Whether the node has stopped, so that its status no longer changes.
     #[must_use]
     pub fn has_stopped(&self) -> bool {

@@ -6,8 +6,8 @@ use super::{
     event_count::lock,
     reports::Reports,
 };
-use crate::{Index, Lsn, NodeId, Time, contract::replicated_log::LogView};
-use alloc::string::String;
+use crate::{Index, Lsn, NodeId, Time, admission::Roster, contract::replicated_log::LogView};
+use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 use std::sync::{
     Mutex, OnceLock,
@@ -24,6 +24,7 @@ macro_rules! counters {
             /// Whether the protocol is quiesced, that is, not [awake](crate::Algorithm::is_awake).
             is_resting: AtomicBool,
             pub(super) waits: WaitTimes,
+            pub(super) details: Mutex<StatusDetails>,
         }
 
         /// A snapshot of a node's counters since it started. Subtract an older one with
@@ -132,6 +133,13 @@ counters! {
     apply_count,
     /// The sum of those times, in nanoseconds.
     apply_ns,
+}
+
+/// Published with each [`Status`], which cannot gain fields.
+#[derive(Debug, Default)]
+pub(super) struct StatusDetails {
+    pub(super) rosters: Vec<Roster>,
+    pub(super) state_bytes: Option<u64>,
 }
 
 /// Since when the node has been waiting. The durations are computed when they are read, because a

@@ -68,7 +68,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     pub(super) fn shard_rosters(&self) -> Vec<Roster> {
         let mut rosters = Vec::new();
         for (shard, host) in &self.shards {
-            for mut roster in host.protocol.replica().rosters() {
+            for mut roster in host.protocol.rosters() {
                 roster.log = shard.0;
                 rosters.push(roster);
             }

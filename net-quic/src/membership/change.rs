@@ -1,6 +1,6 @@
 //! Makes one membership change in several groups, resumably.
 
-use super::survey::{Membership, Survey};
+use super::survey::{Membership, Survey, find_rejecting_shard};
 use crate::{Client, HostAddress};
 use consensus_core::{
     GroupId, Index, NodeId,
@@ -108,6 +108,18 @@ pub enum Obstacle {
     /// The node runs on a new disk, while the group still lists the lost one.
     #[error("node {0} has lost its disk, and does not vote before the group has readmitted it")]
     NotReadmitted(NodeId),
+    /// A shard's leader rejects the change until a node has caught up. Each shard decides by itself,
+    /// so the outcome as a whole is unknown.
+    #[error(
+        "shard {shard} rejects the change, because node {node} is not running, or has not caught \
+         up yet. Other shards may have made it: repeat it when that node is ready"
+    )]
+    ShardAwaits {
+        /// The shard.
+        shard: u16,
+        /// The lagging node.
+        node: NodeId,
+    },
 }
 
 /// A group has not made a change. Earlier groups have, and repeating the call resumes here.
@@ -119,7 +131,8 @@ pub struct ChangeError {
     pub group: GroupId,
     /// Its response. A change that the membership already reflects is not an error.
     pub response: ManageError,
-    /// The reason for [`ManageError::Impossible`], if the membership shows one.
+    /// The reason for [`ManageError::Impossible`], if the membership shows one, or a shard's reason
+    /// for [`ManageError::Unknown`].
     pub obstacle: Option<Obstacle>,
 }
 
@@ -194,6 +207,9 @@ impl Change {
         match until_known(timeout, attempt).await {
             Ok(index) => return success(index, true),
             Err(ManageError::Impossible) => {}
+            Err(ManageError::Unknown) => {
+                return failure(ManageError::Unknown, find_rejecting_shard(&group_client).await);
+            }
             Err(response) => return failure(response, None),
         }
         // The change is either already made or really impossible. Only the membership tells which.

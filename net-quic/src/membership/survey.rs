@@ -1,5 +1,6 @@
 //! A group's membership, as its nodes report it to an operator.
 
+use super::Obstacle;
 use crate::{
     CallError, Client, HostAddress,
     status::{MemberStatus, NodeStatus},
@@ -128,6 +129,27 @@ impl Client {
         }
         Ok(memberships)
     }
+}
+
+/// Asks the nodes whether a shard that they lead rejects a membership change. The node that drives
+/// the change cannot tell: it repeats its requests to all shards until the operator stops waiting.
+pub(super) async fn find_rejecting_shard(client: &Client) -> Option<Obstacle> {
+    let mut statuses: FuturesUnordered<_> =
+        client.nodes().map(|node| client.status(node, STATUS_TIMEOUT)).collect();
+    while let Some(status) = statuses.next().await {
+        let Some(replica) = status.ok().and_then(|status| status.replica) else { continue };
+        // The leader of a single log responds with its reason, so there is nothing to wait for.
+        if replica.log.is_some() {
+            return None;
+        }
+        if let Some(change) = replica.rejected_changes.first() {
+            return Some(Obstacle::ShardAwaits {
+                shard: change.shard,
+                node: NodeId(change.awaits),
+            });
+        }
+    }
+    None
 }
 
 /// A running node starts its next group within this time.

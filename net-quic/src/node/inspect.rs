@@ -3,14 +3,15 @@
 use super::{checksums::Checksums, participation::Participation};
 use crate::Stats;
 use crate::status::{
-    LogStatus, MemberStatus, MembershipStatus, NodeStatus, PeerStatus, ReplicaStatus,
-    SnapshotsStatus, TransferStatus,
+    LogStatus, MemberStatus, MembershipStatus, NodeStatus, PeerStatus, RejectedChangeStatus,
+    ReplicaStatus, SnapshotsStatus, TransferStatus,
 };
 use crate::transport::snapshots::{SnapshotTransfers, Transfer};
 #[cfg(feature = "monitor")]
 use consensus_core::runtime::Lag;
 use consensus_core::{
     Boot, DiskId, NodeId,
+    admission::Roster,
     contract::replicated_log::{LogView, Member, PeerView},
     runtime::Watch,
     service::Group,
@@ -167,6 +168,7 @@ impl StatusSource {
             stages_us: collect_by_name(stage_times_us),
             // Read after the applied index, so that a checksum at that index is never missing.
             checksums: self.checksums.as_deref().map(Checksums::status),
+            rejected_changes: self.watch.rosters().iter().filter_map(rejected_change).collect(),
         };
         let participation = self.participation.status();
         let status = NodeStatus {
@@ -229,6 +231,10 @@ fn membership_status(membership: &Group, participation: &Participation) -> Membe
         outgoing: member_statuses(&membership.members.outgoing),
         learners: member_statuses(&membership.members.learners),
     }
+}
+
+fn rejected_change(roster: &Roster) -> Option<RejectedChangeStatus> {
+    Some(RejectedChangeStatus { shard: roster.log, awaits: roster.change_awaits?.0 })
 }
 
 fn transfer_status(transfer: &Transfer) -> TransferStatus {

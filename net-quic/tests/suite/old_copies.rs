@@ -501,6 +501,11 @@ fn the_partner_of_an_old_copy_does_not_merge_with_the_partner_of_its_original() 
                 let reason = nodes.running_nodes[&1].readiness().unwrap_err();
                 assert!(reason.contains("nodes 1 and 3 have different histories"), "{reason}");
                 assert!(reason.contains("old copy of node 2"), "{reason}");
+                let metrics = nodes.running_nodes[&3].metrics();
+                for sample in ["{peer=\"1\"} 1", "{peer=\"2\"} 0"] {
+                    let line = format!("\nconsensus_peer_history_conflict{sample}\n");
+                    assert!(metrics.contains(&line), "{metrics}");
+                }
                 assert_eq!(nodes.add(100).await, sum, "a minority stops no majority");
                 nodes.stop_all().await;
                 nodes.start_all(&[2], true, NEWEST).await;

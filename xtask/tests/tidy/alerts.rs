@@ -7,13 +7,15 @@ use std::fs;
 
 /// Per-node metrics. All other metrics are per group, with a `group` label if the node has several
 /// groups.
-const PER_NODE_METRICS: [&str; 10] = [
+const PER_NODE_METRICS: [&str; 12] = [
     "call_duration_seconds",
     "certificate_expiry_timestamp_seconds",
     "disk_headroom_bytes",
     "disk_reserved_bytes",
     "group_failed",
+    "memory_limit_bytes",
     "peer_connected",
+    "peer_history_conflict",
     "peer_round_trip_seconds",
     "starts",
     "transport_bytes_total",
@@ -28,7 +30,7 @@ fn read(name: &str) -> String {
 fn is_per_group(expression: &str) -> bool {
     let mut metrics = expression.split("consensus_").skip(1);
     let is_per_node = |metric: &str| PER_NODE_METRICS.iter().any(|name| metric.starts_with(name));
-    let aggregations = ["without (group)", "sum by ("];
+    let aggregations = ["without (group)", "without (group, shard)", "sum by ("];
     !metrics.all(is_per_node)
         && !aggregations.iter().any(|aggregation| expression.contains(aggregation))
 }
@@ -99,4 +101,18 @@ fn every_alert_reads_known_metrics_and_has_instructions() {
     for name in alert_names {
         assert!(manual.contains(&format!("`{name}`")), "{name}");
     }
+}
+
+/// Otherwise all replicas would be killed at the same size of the state, and again at each start.
+#[test]
+fn the_manifest_has_memory_for_the_largest_state_that_its_volume_holds() {
+    let manifest = read("docs/operating/kubernetes.yaml");
+    let mebibytes = |setting: &str| {
+        let (_, rest) = manifest.split_once(setting).expect("it is there");
+        let (gibibytes, _) = rest.split_once("Gi").expect("it is in GiB");
+        1024 * gibibytes.parse::<u64>().expect("it is a number")
+    };
+    // The figures for Raft in `docs/reference/data-directory.md`.
+    let largest_state = mebibytes("requests: { storage: ") / 3;
+    assert!(mebibytes("limits: { memory: ") >= 128 + 2 * largest_state);
 }

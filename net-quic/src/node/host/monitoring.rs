@@ -39,7 +39,8 @@ impl Host {
         Ok(address)
     }
 
-    /// The response body of `GET /metrics`. Requires the feature `monitor`.
+    /// The response body of `GET /metrics`, except for `process_resident_memory_bytes`. Requires the
+    /// feature `monitor`.
     #[must_use]
     pub fn metrics(&self) -> String {
         monitor::render_metrics(self.inner.observation(), &self.inner.node_context.durations)

@@ -1,7 +1,7 @@
 //! Renders a node's metrics in the Prometheus text format. Names follow its conventions: base
 //! units, `_total` for counters, and one name for values that can be summed.
 
-use super::{NodeWideStatus, Observation, Replica};
+use super::{NodeWideStatus, Observation, Replica, memory};
 use crate::{
     Stats,
     node::{
@@ -11,7 +11,8 @@ use crate::{
 };
 use consensus_core::platform;
 use consensus_core::{
-    GroupId,
+    Epoch, GroupId,
+    admission::Roster,
     contract::replicated_log::{LogRole, LogView},
 };
 use prometheus_client::{
@@ -38,6 +39,17 @@ pub(super) fn render(observation: Observation, durations: Option<&Histogram>) ->
     // Writing to a `String` cannot fail.
     let _ = encode(&mut text, &registry);
     text
+}
+
+/// Renders the standard metrics of the process. They are separate, because Prometheus rejects a page
+/// on which a program's own exporter repeats them.
+pub(super) fn render_process() -> String {
+    const NAME: &str = "process_resident_memory_bytes";
+    memory::resident_bytes().map_or_else(String::new, |bytes| {
+        format!(
+            "# HELP {NAME} Resident memory size in bytes.\n# TYPE {NAME} gauge\n{NAME} {bytes}\n"
+        )
+    })
 }
 
 struct NodeCollector(Observation);
@@ -247,6 +259,16 @@ fn add_replica_metrics(
     if let Some(view) = status.log.as_ref().filter(|_| !replica.is_removed()) {
         add_log_metrics(metric_set, view, replica.watch.counts().applied);
     }
+    if !replica.is_removed() {
+        add_nested_log_metrics(metric_set, &replica.watch.rosters());
+    }
+    if let Some(bytes) = replica.watch.state_bytes() {
+        metric_set.gauge(
+            "state_bytes",
+            "The last snapshot or checkpoint and the changes since; without either, the log",
+            bytes,
+        );
+    }
     add_member_metrics(metric_set, replica, status.log.as_ref());
     if replica.is_atomic_commit {
         add_transaction_metrics(metric_set, replica);
@@ -282,25 +304,49 @@ fn add_node_metrics(
             room.reserved_bytes,
         );
     }
+    if let Some(bytes) = memory::limit_bytes() {
+        metric_set.gauge(
+            "memory_limit_bytes",
+            "The memory of the process's control group, or of the machine if that is less",
+            bytes,
+        );
+    }
     add_peer_metrics(metric_set, node_status, replicas);
     add_transport_metrics(metric_set, &node_status.stats);
 }
 
 fn add_log_metrics(metric_set: &mut MetricSet, view: &LogView, applied_index: u64) {
     let (last_index, commit_index) = last_and_committed(view, applied_index);
-    metric_set.gauge(
-        "epoch",
-        "Raft's term, or the round of Multi-Paxos' ballot",
-        view.epoch.round(),
-    );
+    add_progress_metrics(metric_set, &Labels::new(), view.epoch, commit_index, applied_index);
     metric_set.gauge("log_last_index", "The last entry that the node holds", last_index);
-    metric_set.gauge("log_committed_index", "The last entry known to be committed", commit_index);
-    metric_set.gauge(
-        "log_applied_index",
-        "The last entry applied to the state machine",
-        applied_index,
-    );
     metric_set.gauge("log_bytes", "Bytes of log entries in memory", view.bytes as u64);
+}
+
+/// Adds the logs of shards, or that of a replicated coordinator, whose number is zero.
+fn add_nested_log_metrics(metric_set: &mut MetricSet, rosters: &[Roster]) {
+    for roster in rosters {
+        let Some(epoch) = roster.epoch else { continue };
+        let labels = Labels::from_iter((roster.log > 0).then(|| ("shard", roster.log.to_string())));
+        // These replicas apply an entry in the step in which they learn of its commit.
+        add_progress_metrics(metric_set, &labels, epoch, roster.committed.0, roster.committed.0);
+    }
+}
+
+/// Adds what the alerts need to know about every replicated log.
+fn add_progress_metrics(
+    metric_set: &mut MetricSet,
+    labels: &Labels,
+    epoch: Epoch,
+    commit_index: u64,
+    applied_index: u64,
+) {
+    for (name, help, value) in [
+        ("epoch", "Raft's term, or the round of Multi-Paxos' ballot", epoch.round()),
+        ("log_committed_index", "The last entry known to be committed", commit_index),
+        ("log_applied_index", "The last entry applied to the state machine", applied_index),
+    ] {
+        metric_set.gauges((name, help), [(labels.clone(), value.into())]);
+    }
 }
 
 fn add_member_metrics(metric_set: &mut MetricSet, replica: &StatusSource, log: Option<&LogView>) {
@@ -383,6 +429,16 @@ fn add_peer_metrics(
             labelled_value("peer", peer, u64::from(node_status.connected_nodes.contains(peer)))
         }),
     );
+    // The groups of a host share one data directory.
+    if let Some((_, replica)) = replicas.first() {
+        let conflicts = replica.participation.witness.conflicts(&node_status.connected_nodes);
+        metric_set.gauges(
+            ("peer_history_conflict", "1 while an old copy keeps the node and the peer apart"),
+            known_peers
+                .iter()
+                .map(|peer| labelled_value("peer", peer, u64::from(conflicts.contains_key(peer)))),
+        );
+    }
     metric_set.gauges(
         ("peer_round_trip_seconds", "Round-trip time to the peer"),
         node_status

@@ -3,6 +3,7 @@
 //! The listener is separate and opt-in. It is read-only but has no TLS or authentication, so bind
 //! it to loopback or to a network that only the monitoring system reaches.
 
+mod memory;
 mod metrics;
 
 use super::{HostedGroup, RunningNode, assembly::NodeContext, inspect::StatusSource};
@@ -196,7 +197,7 @@ pub(super) fn serve(
     });
 }
 
-/// The response body of `GET /metrics`.
+/// The node's part of the response body of `GET /metrics`.
 pub(super) fn render_metrics(observation: Observation, durations: &RequestDurations) -> String {
     metrics::render(observation, durations.0.get())
 }
@@ -240,7 +241,8 @@ impl<A: Runnable> RunningNode<A> {
         Ok(address)
     }
 
-    /// The response body of `GET /metrics`. Requires the feature `monitor`.
+    /// The response body of `GET /metrics`, except for `process_resident_memory_bytes`, which a
+    /// program with its own server exports itself. Requires the feature `monitor`.
     #[must_use]
     pub fn metrics(&self) -> String {
         render_metrics(Observation::of_replica(&self.status_source), &self.durations)
@@ -276,7 +278,8 @@ fn handle_request<B>(
     let (status, content_type, body) = match (request.method(), request.uri().path()) {
         (&Method::GET | &Method::HEAD, "/metrics") => {
             let content_type = "text/plain; version=0.0.4; charset=utf-8";
-            let page = set_aside(|| render_metrics(observe(), durations));
+            let page =
+                set_aside(|| render_metrics(observe(), durations) + &metrics::render_process());
             (StatusCode::OK, content_type, page)
         }
         (&Method::GET | &Method::HEAD, "/livez") => {

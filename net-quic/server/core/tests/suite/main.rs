@@ -2,6 +2,7 @@
 //! link the nodes that it has compiled.
 
 mod addresses;
+mod alerts;
 mod apply;
 mod failover;
 mod founding;
