@@ -285,12 +285,12 @@ pub use consensus_core;
 #[cfg(feature = "wal")]
 pub use consensus_core::node::WalStore;
 pub use consensus_core::{
-    Boot, DiskId, Epoch, Index, NodeId, Protocol, Token,
+    Boot, ClusterId, DiskId, Epoch, Index, NodeId, Protocol, Token,
     contract::replicated_log::{Member, MemberChange, Membership, Reason},
     log::{Commands, Run},
     node::{
-        DropReason, LogEvent, MemoryStore, NodeError, NodeOptions, OpenFailure, Store, StoreError,
-        StoreViolation, WriteStatus, check_store, check_wiped_store,
+        DropReason, LogEvent, LogTail, MemoryStore, NodeError, NodeOptions, OpenFailure, Store,
+        StoreError, StoreViolation, WriteStatus, check_store, check_wiped_store,
     },
 };
 

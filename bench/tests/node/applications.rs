@@ -1,6 +1,6 @@
 //! One application for each contract, which checks every event against the cluster's history.
 
-use crate::cluster::{Application, MEMBERS, TestStore};
+use crate::cluster::{Application, MEMBERS, SyncMode, TestStore};
 use bytes::Bytes;
 use consensus_core::{
     Algorithm, Decoder, Field, Index, NodeId, Token,
@@ -16,13 +16,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const CHANGE_TOKEN: Token = Token(0);
 
-fn encode(value: &impl Field) -> Bytes {
+pub(crate) fn encode(value: &impl Field) -> Bytes {
     let mut bytes = Vec::new();
     value.put(&mut bytes);
     bytes.into()
 }
 
-fn decode<T: Field>(bytes: &[u8]) -> T {
+pub(crate) fn decode<T: Field>(bytes: &[u8]) -> T {
     let mut input = Decoder::new(Bytes::copy_from_slice(bytes));
     let value = T::take(&mut input).unwrap();
     input.finish("value").unwrap();
@@ -56,7 +56,8 @@ impl Log for multipaxos::MultiPaxos {
 /// The list of all committed commands.
 #[derive(Default)]
 pub(crate) struct CommandList {
-    commands: Vec<u64>,
+    pub(crate) commands: Vec<u64>,
+    pub(crate) applied: Index,
     pub(crate) proposals: BTreeSet<u64>,
     /// How many commands were committed when each read began.
     committed_at_read_start: BTreeMap<Token, usize>,
@@ -66,13 +67,14 @@ pub(crate) struct CommandList {
 
 #[derive(Default)]
 pub(crate) struct ListHistory {
-    commands: Vec<u64>,
+    pub(crate) commands: Vec<u64>,
     rejected_commands: BTreeSet<u64>,
     acknowledged_count: usize,
     pub(crate) unknown_outcome_count: usize,
     pub(crate) read_count: usize,
     pub(crate) restore_count: usize,
     pub(crate) change_results: Vec<LogEvent>,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl CommandList {
@@ -87,6 +89,10 @@ impl CommandList {
 
 impl<P: Log> Application<P> for CommandList {
     type History = ListHistory;
+
+    fn small_part_bytes(sync_mode: SyncMode) -> usize {
+        if sync_mode == SyncMode::Immediate { 4 } else { 6_000 }
+    }
 
     fn submit(
         &mut self,
@@ -122,6 +128,7 @@ impl<P: Log> Application<P> for CommandList {
                     assert_eq!(history.commands[self.commands.len()], command);
                     self.commands.push(command);
                 }
+                self.applied = commands.last();
                 history.acknowledged_count += usize::from(token.is_some());
                 if node.store().is_late() {
                     if self.commands.len().is_multiple_of(2) {
@@ -135,11 +142,13 @@ impl<P: Log> Application<P> for CommandList {
                 }
                 // A snapshot that was not asked for, while later commands are queued.
                 if token.is_some_and(|token| token.0.is_multiple_of(28)) {
-                    node.snapshot(self.state()).unwrap();
+                    node.snapshot_at(self.applied, self.state()).unwrap();
                 }
             }
-            LogEvent::SnapshotDue => node.snapshot(self.state()).unwrap(),
-            LogEvent::Restore { state, .. } => {
+            LogEvent::SnapshotDue => node.snapshot_at(self.applied, self.state()).unwrap(),
+            LogEvent::Warning { message, .. } => history.warnings.push(message),
+            LogEvent::Restore { index, state } => {
+                self.applied = index;
                 (self.commands, _) = decode::<(_, Bytes)>(&state);
                 assert!(history.commands.starts_with(&self.commands));
                 history.restore_count += 1;
@@ -151,6 +160,7 @@ impl<P: Log> Application<P> for CommandList {
                 history.read_count += 1;
             }
             LogEvent::MembersCommitted { token: CHANGE_TOKEN, .. }
+            | LogEvent::LeadershipTransferred { token: CHANGE_TOKEN, .. }
             | LogEvent::Rejected { token: Some(CHANGE_TOKEN), .. }
             | LogEvent::OutcomeUnknown { token: CHANGE_TOKEN } => {
                 history.change_results.push(event)

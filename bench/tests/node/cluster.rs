@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use consensus_core::{
-    DiskId, NodeId,
+    Algorithm, DiskId, NodeId,
     node::{
         EventOf, MemoryStore, Node, NodeError, NodeOptions, NodeProtocol, Store, StoreError,
         WriteStatus,
@@ -138,6 +138,10 @@ impl Store for TestStore {
 pub(crate) trait Application<P: NodeProtocol>: Default {
     /// The results that any node has ever reported.
     type History: Default;
+    /// A part size at which its states have several parts.
+    fn small_part_bytes(_: SyncMode) -> usize {
+        3
+    }
     /// Submits an operation with this unique number.
     fn submit(
         &mut self,
@@ -157,6 +161,12 @@ pub(crate) trait Application<P: NodeProtocol>: Default {
     fn has_caught_up(&self, history: &Self::History) -> bool;
 }
 
+type Create<P> = fn(
+    NodeId,
+    TestStore,
+    NodeOptions<<P as Algorithm>::Options>,
+) -> Result<Node<P, TestStore>, NodeError>;
+
 pub(crate) struct Cluster<P: NodeProtocol, A: Application<P>> {
     pub(crate) running_nodes: BTreeMap<NodeId, (Node<P, TestStore>, A)>,
     pub(crate) stores: BTreeMap<NodeId, TestStore>,
@@ -166,6 +176,7 @@ pub(crate) struct Cluster<P: NodeProtocol, A: Application<P>> {
     /// Whether messages are lost, repeated and delayed.
     pub(crate) is_lossy: bool,
     pub(crate) isolated_node: Option<NodeId>,
+    create: Create<P>,
     in_flight_messages: Vec<(NodeId, NodeId, Bytes)>,
     now: Duration,
     submitted_count: u64,
@@ -176,6 +187,17 @@ impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
     pub(crate) fn new(protocol_options: P::Options, seed: u64, fail_at: Option<u64>) -> Self {
         let mut options = NodeOptions::from(protocol_options);
         (options.seed, options.compact_bytes) = (seed, 200);
+        Self::with_options(options, fail_at, |id, store, options| {
+            Node::create(id, &MEMBERS, store, options)
+        })
+    }
+
+    pub(crate) fn with_options(
+        options: NodeOptions<P::Options>,
+        fail_at: Option<u64>,
+        create: Create<P>,
+    ) -> Self {
+        let seed = options.seed;
         let mut cluster = Self {
             running_nodes: BTreeMap::new(),
             stores: BTreeMap::new(),
@@ -184,6 +206,7 @@ impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
             crash_points: Rc::default(),
             is_lossy: false,
             isolated_node: None,
+            create,
             in_flight_messages: Vec::new(),
             now: Duration::ZERO,
             submitted_count: 0,
@@ -207,9 +230,9 @@ impl<P: NodeProtocol, A: Application<P>> Cluster<P, A> {
         let (store, options) = (self.stores[&id].clone(), self.options.clone());
         store.sync_some(&mut self.rng);
         store.unsynced.take();
-        let node = match store.contents().is_empty() {
-            true => Node::create(id, &MEMBERS, store, options),
-            false => Node::open(id, store, options),
+        let node = match Node::open(id, store.clone(), options.clone()) {
+            Err(NodeError::BlankStore) => (self.create)(id, store, options),
+            opened => opened,
         };
         match node {
             Err(NodeError::Store(_)) => self.restart(id),

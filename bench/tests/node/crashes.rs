@@ -1,11 +1,14 @@
 //! Repeats each seed with a crash before and after every call to a store, with immediate and with
-//! late syncs. `NODE_SEEDS` sets the number of seeds.
+//! late syncs. Odd seeds save their states in parts. `NODE_SEEDS` sets the number of seeds.
 
 use crate::{
     applications::{CommandList, Ledger, Register},
     cluster::{Application, Cluster, MEMBERS, SyncMode},
 };
-use consensus_core::{NodeId, node::NodeProtocol};
+use consensus_core::{
+    NodeId,
+    node::{Node, NodeOptions, NodeProtocol},
+};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 fn run_scenario<P: NodeProtocol, A: Application<P>>(
@@ -14,7 +17,14 @@ fn run_scenario<P: NodeProtocol, A: Application<P>>(
     sync_mode: SyncMode,
     fail_at: Option<u64>,
 ) -> Cluster<P, A> {
-    let mut cluster = Cluster::<P, A>::new(options, seed, fail_at);
+    let mut options = NodeOptions::from(options);
+    options.seed = seed;
+    options.compact_bytes = 200;
+    if seed % 2 == 1 {
+        options.part_bytes = A::small_part_bytes(sync_mode);
+    }
+    let create = |id, store, options| Node::create(id, &MEMBERS, store, options);
+    let mut cluster = Cluster::<P, A>::with_options(options, fail_at, create);
     cluster.crash_points.sync_mode.set(sync_mode);
     cluster.is_lossy = true;
     cluster.complete_operations(3);
@@ -50,7 +60,10 @@ fn check_crashes_and_compaction<P: NodeProtocol, A: Application<P>>(options: P::
     println!("{}: the planted early send was found in run {run}", P::NAME);
 }
 
-fn check_sync_mode<P: NodeProtocol, A: Application<P>>(options: P::Options, sync_mode: SyncMode) {
+pub(crate) fn check_sync_mode<P: NodeProtocol, A: Application<P>>(
+    options: P::Options,
+    sync_mode: SyncMode,
+) {
     let seed_count =
         std::env::var("NODE_SEEDS").map_or(2, |seed_count| seed_count.parse().unwrap());
     let mut crash_count = 0;

@@ -1,7 +1,8 @@
 //! Stores of every format open whole, and damage is detected.
 //!
 //! Each file in `stores/` has a block number and its hexadecimal bytes per line. A lone node of
-//! that release committed `a` and `b`, saved the state `ab`, and committed `c`.
+//! that release committed `a` and `b`, saved the state `ab`, and committed `c`. In 0.1.5 the state
+//! has two parts, and a replicated log has a cluster ID.
 
 use crate::lone_node::{ID, commit_contents, log_contents, reopen, run};
 use bytes::Bytes;
@@ -47,7 +48,9 @@ fn fixture(protocol: &str, release: &str) -> Table {
 }
 
 fn check<P: NodeProtocol>(expected: &[&str], contents: fn(&mut Node<P, Table>) -> Vec<Bytes>) {
-    for release in ["0.1.3", "0.1.4"] {
+    // The stores of Paxos have not changed since 0.1.4.
+    let newest_release = (P::NAME != "paxos").then_some("0.1.5");
+    for release in ["0.1.3", "0.1.4"].into_iter().chain(newest_release) {
         let mut node = Node::open(ID, fixture(P::NAME, release), P::Options::default()).unwrap();
         assert_eq!(contents(&mut node), expected);
         assert_eq!(contents(&mut reopen(node)), expected);

@@ -8,11 +8,11 @@ use crate::{
 use consensus_core::{
     NodeId,
     contract::replicated_log::{MemberChange, Membership},
-    node::{DropReason, LogEvent, Node},
+    node::{DropReason, LogEvent, Node, Store as _},
 };
 
 /// Returns a cluster that has committed commands, its leader and a follower.
-fn start_cluster<P: Log>(
+pub(crate) fn start_cluster<P: Log>(
     options: P::Options,
     seed: u64,
 ) -> (Cluster<P, CommandList>, NodeId, NodeId) {
@@ -24,7 +24,7 @@ fn start_cluster<P: Log>(
 }
 
 #[track_caller]
-fn change_membership<P: Log>(
+pub(crate) fn change_membership<P: Log>(
     cluster: &mut Cluster<P, CommandList>,
     change: MemberChange,
     is_done: impl Fn(Membership) -> bool,
@@ -41,7 +41,7 @@ fn change_membership<P: Log>(
     });
 }
 
-fn has_dropped<P: Log>(cluster: &Cluster<P, CommandList>, reason: &DropReason) -> bool {
+pub(crate) fn has_dropped<P: Log>(cluster: &Cluster<P, CommandList>, reason: &DropReason) -> bool {
     let mut drops = cluster.running_nodes.values().flat_map(|(node, _)| node.dropped_messages());
     drops.any(|(_, _, drop_reason)| drop_reason == reason)
 }
@@ -139,7 +139,7 @@ fn a_snapshot_carries_only_the_committed_membership<P: Log>() {
         CHANGE_TOKEN,
         [MemberChange::Remove(NodeId(6 - leader.0 - lagging_node.0))],
     );
-    node.snapshot(command_list.state()).unwrap();
+    node.snapshot_at(command_list.applied, command_list.state()).unwrap();
     cluster.run_ticks(2);
     cluster.running_nodes.retain(|id, _| *id == leader);
     cluster.isolated_node = None;
@@ -213,7 +213,70 @@ fn overlapping_changes_each_end_once<P: Log>() {
     }
 }
 
+/// Given the leader and a follower: the node that is asked, the target, and the node that is cut off.
+type TransferRequest = fn(NodeId, NodeId) -> (NodeId, Option<NodeId>, Option<NodeId>);
+
+fn a_leadership_transfer_returns_its_token<P: Log>() {
+    use LogEvent::{LeadershipTransferred, OutcomeUnknown, Rejected};
+    for sync_mode in [SyncMode::Immediate, SyncMode::Late] {
+        let transfer = |request: TransferRequest| {
+            let (mut cluster, leader, follower) = start_cluster::<P>(P::Options::default(), 5);
+            cluster.crash_points.sync_mode.set(sync_mode);
+            let (id, target, isolated_node) = request(leader, follower);
+            cluster.isolated_node = isolated_node;
+            cluster.submit();
+            cluster.node(id).transfer_leadership(CHANGE_TOKEN, target);
+            cluster.run_ticks(1_300);
+            cluster.isolated_node = None;
+            cluster.complete_operations(1);
+            let [event] = cluster.history.change_results.clone().try_into().unwrap();
+            if let LeadershipTransferred { leader: new_leader, .. } = event {
+                assert_eq!(cluster.node(id).leader(), Some(new_leader));
+                assert!(new_leader != leader && target.is_none_or(|target| target == new_leader));
+            }
+            event
+        };
+        let event = transfer(|leader, follower| (leader, Some(follower), None));
+        assert!(matches!(event, LeadershipTransferred { .. }), "{event:?}");
+        let event = transfer(|leader, _| (leader, None, None));
+        assert!(matches!(event, LeadershipTransferred { .. }), "{event:?}");
+        let event = transfer(|leader, follower| (follower, Some(leader), None));
+        assert!(matches!(event, Rejected { .. }), "{event:?}");
+        let event = transfer(|leader, follower| (leader, Some(follower), Some(follower)));
+        assert!(matches!(event, Rejected { .. }), "{event:?}");
+        let event = transfer(|leader, follower| (leader, Some(follower), Some(leader)));
+        assert!(matches!(event, Rejected { .. } | OutcomeUnknown { .. }), "{event:?}");
+        // Under Multi-Paxos this node campaigns, and never hears the result.
+        let event = transfer(|_, follower| (follower, Some(follower), Some(follower)));
+        assert!(matches!(event, Rejected { .. } | OutcomeUnknown { .. }), "{event:?}");
+    }
+}
+
+#[test]
+fn a_store_that_has_lost_acknowledged_blocks_causes_a_warning() {
+    let (mut cluster, leader, follower) = start_cluster::<raft::Raft>(Default::default(), 6);
+    cluster.options.compact_bytes = u64::MAX;
+    cluster.restart(follower);
+    cluster.converge();
+    let old_blocks = cluster.stores[&follower].contents();
+    cluster.complete_operations(3);
+    cluster.converge();
+    assert_eq!(cluster.node(leader).warning(), None);
+
+    let mut blocks = cluster.stores[&follower].blocks.borrow_mut();
+    blocks.release(u64::MAX).unwrap();
+    old_blocks.iter().for_each(|(number, block)| blocks.append(*number, block).unwrap());
+    drop(blocks);
+    cluster.restart(follower);
+    cluster.complete_operations(3);
+    cluster.run_ticks(200);
+    let warning = cluster.node(leader).warning().unwrap();
+    assert!(warning.starts_with(&format!("node {follower} has lost entries")), "{warning}");
+    assert_eq!(cluster.history.warnings, [warning]);
+}
+
 for_both_logs!(
+    a_leadership_transfer_returns_its_token,
     overlapping_changes_each_end_once,
     a_membership_change_returns_its_token,
     a_lost_store_is_replaced_despite_any_crash,

@@ -15,12 +15,13 @@ use consensus_core::{
 fn start<P: NodeProtocol>() -> Node<P, TestStore> {
     let mut options = NodeOptions::from(P::Options::default());
     options.compact_bytes = 100;
+    options.part_bytes = usize::MAX;
     let mut node = Node::create(ID, &[ID], TestStore::default(), options).unwrap();
     run(&mut node);
     node
 }
 
-fn append<P: Log>(node: &mut Node<P, TestStore>, command: &str) -> Index {
+pub(crate) fn append<P: Log>(node: &mut Node<P, TestStore>, command: &str) -> Index {
     node.propose(Token(1), command.as_bytes());
     match &run(node)[0] {
         LogEvent::Committed { commands, .. } => commands.last(),
@@ -28,6 +29,7 @@ fn append<P: Log>(node: &mut Node<P, TestStore>, command: &str) -> Index {
     }
 }
 
+#[allow(deprecated, reason = "released programs call `snapshot`")]
 fn collecting_events_loses_no_command<P: Log>() {
     let mut node = start::<P>();
     for number in 0..10 {
@@ -58,31 +60,46 @@ fn a_late_snapshot_covers_only_its_index<P: Log>() {
     node.snapshot_at(a, "a").unwrap();
     run(&mut node);
     node = reopen(node);
-    node.snapshot("").unwrap();
+    node.snapshot_at(Index::ZERO, "").unwrap();
     run(&mut node);
+    assert_eq!((node.snapshot_index(), node.skipped_snapshots()), (b, 1));
     assert_eq!(log_contents(run(&mut reopen(node))), ["ab", "c"]);
 }
 
-for_both_logs!(collecting_events_loses_no_command, a_late_snapshot_covers_only_its_index);
+fn a_snapshot_is_no_import<P: Log>() {
+    let mut node =
+        Node::<P, _>::create(ID, &[ID], TestStore::default(), P::Options::default()).unwrap();
+    assert!(matches!(node.snapshot_at(Index::ZERO, "data"), Err(NodeError::EmptyLog)));
+    assert!(matches!(node.snapshot_at(Index(7), "data"), Err(NodeError::SnapshotAhead { .. })));
+}
+
+for_both_logs!(
+    a_snapshot_is_no_import,
+    collecting_events_loses_no_command,
+    a_late_snapshot_covers_only_its_index
+);
 
 #[test]
 fn a_snapshot_of_several_blocks_survives_every_crash() {
     let state = Bytes::from(vec![7; 17 << 20]);
     for offset in 0.. {
         let mut node = start::<raft::Raft>();
-        append(&mut node, "a");
+        let a = append(&mut node, "a");
         let crash_points = node.store().crash_points.clone();
         crash_points.fail_at.set(Some(crash_points.passed_count.get() + offset));
-        node.snapshot(state.clone()).unwrap();
-        let has_crashed = node.step(node.deadline().unwrap(), |_, _| {}).is_err();
+        node.snapshot_at(a, state.clone()).unwrap();
+        let mut has_crashed = false;
+        while node.is_saving() && !has_crashed {
+            has_crashed = node.step(node.deadline().unwrap(), |_, _| {}).is_err();
+        }
         crash_points.fail_at.set(None);
         assert!(node.store().contents().iter().all(|(_, block)| block.len() < state.len()));
         node = reopen(node);
         let contents = log_contents(run(&mut node));
         assert!(contents == [&state] || has_crashed && contents == ["a"]);
         // The parts of an unfinished snapshot must not join the next one.
-        append(&mut node, "b");
-        node.snapshot("ab").unwrap();
+        let b = append(&mut node, "b");
+        node.snapshot_at(b, "ab").unwrap();
         run(&mut node);
         assert!(log_contents(run(&mut reopen(node))) == ["ab"]);
         if !has_crashed {
@@ -91,11 +108,11 @@ fn a_snapshot_of_several_blocks_survives_every_crash() {
     }
 }
 
-trait Commit: Algorithm<Request = Request, Event = Event> {}
+pub(crate) trait Commit: Algorithm<Request = Request, Event = Event> {}
 impl<P: Algorithm<Request = Request, Event = Event>> Commit for P {}
 
 /// Takes the events up to the commit, without reporting `Done`.
-fn commit<P: Commit>(node: &mut Node<P, TestStore>, work: &'static str) -> Transaction {
+pub(crate) fn commit<P: Commit>(node: &mut Node<P, TestStore>, work: &'static str) -> Transaction {
     node.request(Request::Begin { token: Token(1), work: vec![(ID, work.into())] });
     for _ in 0..10 {
         node.step(node.deadline().unwrap(), |_, _| {}).unwrap();

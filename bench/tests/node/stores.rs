@@ -51,6 +51,7 @@ fn a_node_restarts_from_its_directory() {
         let mut node = Node::open(id, WalStore::open(&dir).unwrap(), options.clone()).unwrap();
         assert!(WalStore::open(&dir).is_err(), "the directory is locked");
         let mut applied_bytes = Vec::new();
+        let mut applied = raft::Index::ZERO;
         for _ in 0..20 {
             node.step(node.deadline().unwrap(), |_, _| {}).unwrap();
             while let Some(event) = node.next_event() {
@@ -59,10 +60,15 @@ fn a_node_restarts_from_its_directory() {
                         node.propose(Token(1), &[round])
                     }
                     LogEvent::Committed { commands, .. } => {
-                        applied_bytes.extend(commands.iter().flatten())
+                        applied_bytes.extend(commands.iter().flatten());
+                        applied = commands.last();
                     }
-                    LogEvent::SnapshotDue => node.snapshot(applied_bytes.clone()).unwrap(),
-                    LogEvent::Restore { state, .. } => applied_bytes = state.into(),
+                    LogEvent::SnapshotDue => {
+                        node.snapshot_at(applied, applied_bytes.clone()).unwrap()
+                    }
+                    LogEvent::Restore { index, state } => {
+                        (applied, applied_bytes) = (index, state.into())
+                    }
                     _ => {}
                 }
             }

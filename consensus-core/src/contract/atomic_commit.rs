@@ -199,8 +199,8 @@ pub enum Request {
     },
     /// Checkpoints the resource. `state` is its entire state: the restored one, plus exactly the
     /// commits for which it has sent [`Request::Done`]. The checkpoint is logged as one record, and
-    /// the commits that it covers are not redelivered after a restart. On a `Node`, prefer
-    /// [`checkpoint_at`](crate::node::Node::checkpoint_at).
+    /// the commits that it covers are not redelivered after a restart. This is for services. **On a
+    /// `Node` it is deprecated**: use [`checkpoint_at`](crate::node::Node::checkpoint_at).
     Checkpoint {
         /// Passed back in [`Event::Restore`].
         state: Bytes,

@@ -181,6 +181,14 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
         None
     }
 
+    /// The event that restores a resource to `state`. With `None`, the default, a `Node` cannot write
+    /// a checkpoint in parts, and leaves the state in the protocol's record.
+    #[doc(hidden)]
+    fn restore_event(state: Bytes) -> Option<Self::Event> {
+        let _ = state;
+        None
+    }
+
     /// Logs a resource's `state` that includes the commits up to and including `last_commit`, in the
     /// order of their delivery. Returns false, the default, if it logs nothing.
     #[doc(hidden)]

@@ -138,6 +138,10 @@ impl Algorithm for ThreePhase {
         Some(event)
     }
 
+    fn restore_event(state: Bytes) -> Option<Self::Event> {
+        Some(Self::Event::Restore { state })
+    }
+
     fn checkpoint_at(
         &mut self,
         last_commit: Transaction,

@@ -134,6 +134,10 @@ impl Algorithm for TwoPhase {
         Some(event)
     }
 
+    fn restore_event(state: Bytes) -> Option<Self::Event> {
+        Some(Self::Event::Restore { state })
+    }
+
     fn checkpoint_at(
         &mut self,
         last_commit: Transaction,

@@ -19,10 +19,16 @@ pub(super) const RECORD_KIND: u8 = 1;
 pub(super) const METADATA_KIND: u8 = 2;
 /// A snapshot's ID and its whole state. Only release 0.1.3 wrote it.
 pub(super) const WHOLE_SNAPSHOT_KIND: u8 = 3;
-/// A part of a snapshot's state.
+/// A part of the state of a snapshot or a checkpoint.
 pub(super) const SNAPSHOT_PART_KIND: u8 = 4;
 /// A snapshot's ID, and how many of the preceding parts make up its state.
 pub(super) const SNAPSHOT_END_KIND: u8 = 5;
+/// How many of the preceding parts make up the state of the newest checkpoint. With zero, the state
+/// is in the protocol's record. Since release 0.1.5.
+pub(super) const CHECKPOINT_END_KIND: u8 = 6;
+/// The metadata of a node whose cluster has an ID. Older releases would not keep such clusters
+/// apart, and reject this kind. Since release 0.1.5.
+pub(super) const CLUSTER_METADATA_KIND: u8 = 7;
 
 #[inline]
 fn checksum(disk: DiskId, block_number: u64, bytes: &[u8]) -> [u8; 8] {
@@ -61,7 +67,7 @@ impl Block {
             }
             bytes.advance(MAGIC.len());
         }
-        let last_kind = if has_checksum { SNAPSHOT_END_KIND } else { WHOLE_SNAPSHOT_KIND };
+        let last_kind = if has_checksum { CLUSTER_METADATA_KIND } else { WHOLE_SNAPSHOT_KIND };
         let what = "block";
         let mut input = Decoder::new(bytes);
         let previous_lsn = Lsn::take(&mut input)?;

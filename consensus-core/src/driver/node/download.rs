@@ -7,6 +7,7 @@
 //! A chunk is requested again only once a later request has been answered. The timer sends just an
 //! empty request, so a slow link carries no copies.
 
+use super::journal::SaveId;
 use crate::{DiskId, NodeId, Time, contract::replicated_log::Manifest};
 use alloc::{
     boxed::Box,
@@ -24,6 +25,9 @@ const WINDOW_CHUNKS_MIN: usize = 2;
 const JITTER: Duration = Duration::from_millis(20);
 /// The time without a request after which an empty one probes for losses.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// How far a download may run ahead of the store. The sender sees progress only in requests, and would
+/// give up on a receiver that is silent while it writes the whole state.
+pub(super) const UNWRITTEN_BYTES_MAX: usize = 8 << 20;
 
 /// The bytes that chunk `number` covers in a state of `state_bytes`, if there is such a chunk.
 pub(super) fn chunk_range(number: u64, state_bytes: u64) -> Option<Range<usize>> {
@@ -40,6 +44,9 @@ pub(super) struct Download {
     pub(super) last_heard: Time,
     /// The state, once it is complete.
     pub(super) state: Option<Bytes>,
+    pub(super) save_id: SaveId,
+    /// The protocol has been offered the complete state.
+    pub(super) was_offered: bool,
     /// The state up to the first missing chunk.
     prefix: Vec<u8>,
     chunks_after_gap: BTreeMap<u64, Bytes>,
@@ -59,6 +66,7 @@ impl Download {
         sender: NodeId,
         sender_disk: Option<DiskId>,
         manifest: Box<Manifest>,
+        save_id: SaveId,
         now: Time,
     ) -> Self {
         Self {
@@ -66,6 +74,8 @@ impl Download {
             sender_disk,
             state: (manifest.size == 0).then(Bytes::new),
             manifest,
+            save_id,
+            was_offered: false,
             last_heard: now,
             prefix: Vec::new(),
             chunks_after_gap: BTreeMap::new(),
@@ -81,6 +91,11 @@ impl Download {
 
     pub(super) const fn received_bytes(&self) -> u64 {
         self.prefix.len() as u64
+    }
+
+    /// The state, as far as it has arrived without a gap.
+    pub(super) fn bytes(&self) -> &[u8] {
+        self.state.as_deref().unwrap_or(&self.prefix)
     }
 
     pub(super) fn on_response(&mut self, requested_at: Time, now: Time) {
@@ -109,7 +124,7 @@ impl Download {
     }
 
     /// The chunks to request now. An empty list is a probe.
-    pub(super) fn next_request(&mut self, now: Time) -> Option<Vec<u64>> {
+    pub(super) fn next_request(&mut self, now: Time, is_paused: bool) -> Option<Vec<u64>> {
         if self.state.is_some() {
             return None;
         }
@@ -120,7 +135,7 @@ impl Download {
         while self.recent_arrivals.pop_front_if(|time| now.since(*time) > period).is_some() {}
 
         let mut chunks = Vec::new();
-        while self.in_flight.len() < self.recent_arrivals.len() + WINDOW_CHUNKS_MIN {
+        while !is_paused && self.in_flight.len() < self.recent_arrivals.len() + WINDOW_CHUNKS_MIN {
             let number = self.lost.pop_first().unwrap_or(self.first_unrequested);
             if chunk_range(number, self.manifest.size).is_none() {
                 break;

@@ -14,7 +14,7 @@ pub enum NodeError {
     Config(String),
     /// `open` was given a store that holds no node.
     #[error(
-        "the store is blank: use `create` for a new cluster, or `join` to replace a lost store of a replicated log"
+        "the store is blank: use `create` or `create_from` for a new cluster, or `join` to replace a lost store of a replicated log"
     )]
     BlankStore,
     /// `create` or `join` was given a store that holds a node.
@@ -59,7 +59,8 @@ pub enum NodeError {
         "a snapshot of {0} bytes exceeds 256 MiB: use `consensus_core::runtime`, which streams snapshots"
     )]
     SnapshotTooLarge(usize),
-    /// A snapshot claims an entry that the application was not given. The node is unchanged.
+    /// A snapshot claims an entry that the application was given neither in this start nor in an
+    /// earlier one. The node is unchanged.
     #[error(
         "the snapshot claims entry {index}, but the events taken end at {last_taken}: pass the index of the last applied command"
     )]
@@ -70,6 +71,16 @@ pub enum NodeError {
         /// The last entry that `next_event` has returned since the node was opened.
         last_taken: Index,
     },
+    /// A state was handed in before the log had any entry. The node is unchanged.
+    #[error(
+        "the log is empty, so no snapshot can be saved yet: use `create_from` to start a cluster from a state"
+    )]
+    EmptyLog,
+    /// [`NodeOptions::cluster`](super::NodeOptions::cluster) is not the ID that the node was created with.
+    #[error(
+        "the store was not created with this cluster ID: use the options of its own cluster, or `join` with a blank store"
+    )]
+    OtherCluster,
 }
 
 /// The error of [`Node::try_open`](super::Node::try_open), which gives the store back.
@@ -114,4 +125,14 @@ pub enum DropReason {
         "the sender knows this node with another store: put that back, or remove this node and let it `join`"
     )]
     ReceiverReplaced,
+    /// The nodes differ in their [cluster ID](super::NodeOptions::cluster), or only one has an ID.
+    #[error(
+        "the sender belongs to another cluster: stop it, or let it `join` with a blank store and this cluster's ID"
+    )]
+    OtherCluster,
+    /// Two initial members were created from different states.
+    #[error(
+        "the nodes were created from different states: pass the same index and bytes to `create_from` on all members"
+    )]
+    OtherInitialState,
 }

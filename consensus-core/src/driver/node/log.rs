@@ -2,18 +2,24 @@
 //! commands and its own state: no-ops, membership entries and manifests stay inside the node.
 
 use super::{
-    Node, NodeError, NodeOptions, QueuedInput, Store, journal::Metadata,
-    member_changes::MemberChanges, snapshots::Snapshots, transfer::Transfers,
+    Node, NodeError, NodeOptions, NodeProtocol, QueuedInput, Store,
+    adapter::Adapter as _,
+    founding::Origin,
+    handovers::Handovers,
+    journal::{Metadata, Stored},
+    member_changes::MemberChanges,
+    snapshots::Snapshots,
+    transfer::Transfers,
 };
 use crate::{
     Algorithm, Epoch, Index, NodeId, Token,
     contract::leadership::Leadership,
     contract::replicated_log::{
-        Event, Manifest, Member, MemberChange, Membership, Reason, Request, SnapshotId,
+        Event, Manifest, Member, MemberChange, Membership, Reason, Request,
     },
     log::{Commands, EntryKind, Run},
 };
-use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
+use alloc::{boxed::Box, collections::VecDeque, string::String, vec::Vec};
 use bytes::Bytes;
 
 const PROPOSAL_BYTES_MAX: usize = 64 << 20;
@@ -23,7 +29,8 @@ const PROPOSAL_BYTES_MAX: usize = 64 << 20;
 #[non_exhaustive]
 pub enum LogEvent {
     /// Apply these commands. After a restart, all commands since the newest snapshot are reported
-    /// again. Indexes have gaps where the log has entries of its own.
+    /// again; a state on disk [skips](Run::cut) those that it has. Indexes have gaps where the log
+    /// has entries of its own.
     Committed {
         /// The commands, in order.
         commands: Run,
@@ -38,7 +45,7 @@ pub enum LogEvent {
         state: Bytes,
     },
     /// Call [`Node::snapshot_at`], without which the log cannot shrink. This event comes only when
-    /// all others have been taken.
+    /// all others have been taken, and not while a snapshot is being saved.
     SnapshotDue,
     /// Serve this [`Node::read`] from the application's state, which is now recent enough.
     ReadReady {
@@ -55,7 +62,7 @@ pub enum LogEvent {
     /// This node stopped leading before it saw the proposal committed. If another leader commits
     /// the command, it is reported without a token.
     OutcomeUnknown {
-        /// The proposal or membership change.
+        /// The proposal, membership change or leadership transfer.
         token: Token,
     },
     /// The leader known to this node has changed.
@@ -74,6 +81,20 @@ pub enum LogEvent {
         /// The change.
         token: Token,
     },
+    /// This [`Node::transfer_leadership`] has succeeded.
+    #[non_exhaustive]
+    LeadershipTransferred {
+        /// The transfer.
+        token: Token,
+        /// The new leader.
+        leader: NodeId,
+    },
+    /// A new [`Node::warning`], which an operator must see.
+    #[non_exhaustive]
+    Warning {
+        /// The problem and its remedy.
+        message: String,
+    },
 }
 
 /// Raft and Multi-Paxos. Requests take effect in the next [`step`](Self::step). A leader that is
@@ -91,9 +112,11 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
         store: S,
         options: impl Into<NodeOptions<P::Options>>,
     ) -> Result<Self, NodeError> {
+        let options = options.into();
         let mut metadata = Metadata::new(P::NAME, id, store.id(), members);
+        metadata.origin = options.cluster.map(Origin::of_joining_node);
         metadata.members.retain(|member| *member != id);
-        Self::format(metadata, store, options.into())
+        Self::format(metadata, store, &options, Stored::default())
     }
 
     /// Proposes a command of up to 64 MiB at the leader. The token comes back in
@@ -129,6 +152,10 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
         self.log.proposals.retain(|proposal| proposal.token != token);
         self.log.pending_reads.retain(|(_, read_token)| *read_token != token);
         self.log.member_changes.forget(token);
+        self.log.handovers.forget(token);
+        self.queued_inputs.retain(
+            |input| !matches!(input, QueuedInput::TransferLeadership(queued, _) if *queued == token),
+        );
         self.enqueue(Request::Cancel { token });
     }
 
@@ -160,16 +187,28 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
         (is_known && roster.is_settled()).then_some(roster.members)
     }
 
-    /// Hands the leadership to `to`, or else to the most up-to-date follower. Ends in
-    /// [`LogEvent::LeaderChanged`] or [`LogEvent::Rejected`].
+    /// Hands the leadership to `to`, or else to the most up-to-date follower. The token comes back in
+    /// [`LogEvent::LeadershipTransferred`] or [`LogEvent::Rejected`], or in
+    /// [`LogEvent::OutcomeUnknown`] if this node hears of no new leader for ten seconds.
     pub fn transfer_leadership(&mut self, token: Token, to: Option<NodeId>) {
-        self.enqueue(Request::TransferLeadership { token, to });
+        self.queued_inputs.push(QueuedInput::TransferLeadership(token, to));
     }
 
     #[cold]
     fn reject(&mut self, token: Option<Token>) {
         let reason = Reason::Impossible;
         self.events.push_back(LogEvent::Rejected { token, reason });
+    }
+}
+
+impl<P: NodeProtocol, S: Store> Node<P, S> {
+    pub(super) fn report_new_warning(&mut self) {
+        let warning = self.protocol.warning();
+        if warning != self.log.last_warning {
+            let event = warning.clone().map(|message| LogEvent::Warning { message });
+            self.events.extend(event.and_then(P::Event::log_event));
+            self.log.last_warning = warning;
+        }
     }
 }
 
@@ -194,14 +233,13 @@ pub struct LogState {
     pub(super) snapshots: Snapshots,
     pub(super) transfers: Transfers,
     pub(super) member_changes: MemberChanges,
+    pub(super) handovers: Handovers,
+    last_warning: Option<String>,
 }
 
 impl LogState {
-    pub(super) fn new(
-        snapshot: Option<(SnapshotId, Bytes)>,
-        snapshot_threshold_bytes: u64,
-    ) -> Self {
-        Self { snapshots: Snapshots::new(snapshot, snapshot_threshold_bytes), ..Self::default() }
+    pub(super) fn new(snapshots: Snapshots) -> Self {
+        Self { snapshots, ..Self::default() }
     }
 
     #[inline]
@@ -233,6 +271,7 @@ impl LogState {
             Event::Rejected { token, reason } => {
                 if let Some(token) = token {
                     self.member_changes.forget(token);
+                    self.handovers.forget(token);
                 }
                 events.push_back(LogEvent::Rejected { token, reason })
             }
@@ -296,6 +335,9 @@ impl LogState {
     #[cold]
     fn on_leader_change(&mut self, leadership: Leadership, events: &mut VecDeque<LogEvent>) {
         self.leadership = leadership;
+        if let Some(leader) = leadership.leader {
+            self.handovers.on_leader(leadership.epoch, leader, events);
+        }
         self.end_proposals(|proposal| leadership.ends(proposal.epoch), events);
         for (_, token) in self.pending_reads.drain(..) {
             let reason = Reason::NotLeader { hint: leadership.leader };

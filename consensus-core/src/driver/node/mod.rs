@@ -18,8 +18,9 @@
 //! `Kept::Resource`, outcomes are repeated after a restart: keep prepared transactions durable, and
 //! respond `Done` to the outcome of any other.
 //!
-//! Prefer [`Node::checkpoint_at`] to `Request::Checkpoint`, which must contain exactly the commits
-//! whose `Done` precedes it. Monitor [`Node::skipped_checkpoints`].
+//! Save its state with [`Node::checkpoint_at`], and monitor [`Node::skipped_checkpoints`].
+//! `Request::Checkpoint` is deprecated on a `Node`: it does not say which commits it covers, and holds
+//! up the log while it is written.
 
 mod adapter;
 mod block;
@@ -27,10 +28,13 @@ mod checkpoints;
 mod conformance;
 mod download;
 mod error;
+mod founding;
+mod handovers;
 mod journal;
 mod log;
 mod member_changes;
 mod peers;
+mod saves;
 mod snapshots;
 mod step;
 mod store;
@@ -41,28 +45,33 @@ mod wal_store;
 pub use adapter::{EventOf, NodeProtocol};
 pub use conformance::{StoreViolation, check_store, check_wiped_store};
 pub use error::{DropReason, NodeError, OpenFailure};
+pub use founding::LogTail;
 pub use log::LogEvent;
 pub use store::{MemoryStore, Store, StoreError, WriteStatus};
 #[cfg(feature = "wal")]
 pub use wal_store::WalStore;
 
 use crate::{
-    Contract, Lsn, Members, NodeId, Protocol, Stepper, Time, Timers, Token,
+    ClusterId, Contract, Lsn, Members, NodeId, Protocol, Stepper, Time, Timers, Token,
     admission::OwnDisk,
-    contract::{
-        atomic_commit::Transaction,
-        replicated_log::{Manifest, MemberChange},
-    },
+    contract::{atomic_commit::Transaction, replicated_log::MemberChange},
     hot_vec,
 };
 use adapter::{Adapter, DirectRequest};
-use alloc::{boxed::Box, collections::VecDeque, string::ToString, vec::Vec};
+use alloc::{
+    collections::VecDeque,
+    string::{String, ToString},
+    vec::Vec,
+};
 use bytes::Bytes;
 use checkpoints::Checkpoints;
 use core::{fmt, time::Duration};
-use journal::{Contents, Journal, Metadata};
+use founding::Origin;
+use journal::{Journal, Metadata, StateEnd, Stored};
 use log::LogState;
 use peers::Peers;
+use saves::Saves;
+use snapshots::Snapshots;
 
 /// The interval between compaction steps on a node that has no other reason to step.
 const RECLAIM_INTERVAL: Duration = Duration::from_millis(10);
@@ -75,15 +84,31 @@ pub struct NodeOptions<O> {
     /// `Node` runs no service.
     pub protocol: O,
     /// The store is compacted when it exceeds both this size and twice its live data. A replicated
-    /// log asks for a snapshot after this many bytes of entries. Default: 4 MiB.
+    /// log asks for a snapshot after this many bytes of entries, or as many as its last snapshot has if
+    /// that is larger. Each replica waits up to half as long again, so that they take turns. Default:
+    /// 4 MiB.
     pub compact_bytes: u64,
+    /// A larger state is saved in parts of this size, one at a time, and a write to the log waits for
+    /// at most one of them. Parts grow to keep up with a busy log, but never beyond 16 MiB. Default:
+    /// 512 KiB.
+    pub part_bytes: usize,
+    /// Keeps clusters apart: nodes exchange messages only if they were created with the same ID, or
+    /// both without one. Draw it at random for each new cluster. [`Node::open`] uses the stored ID,
+    /// and fails if this is another. A cluster with an ID needs release 0.1.5. Default: none.
+    pub cluster: Option<ClusterId>,
     /// Varies the random timeouts, which already differ between nodes and restarts. Default: 0.
     pub seed: u64,
 }
 
 impl<O> From<O> for NodeOptions<O> {
     fn from(protocol_options: O) -> Self {
-        Self { protocol: protocol_options, compact_bytes: 4 << 20, seed: 0 }
+        Self {
+            protocol: protocol_options,
+            compact_bytes: 4 << 20,
+            part_bytes: 512 << 10,
+            cluster: None,
+            seed: 0,
+        }
     }
 }
 
@@ -91,9 +116,9 @@ impl<O> From<O> for NodeOptions<O> {
 enum QueuedInput<P: Protocol> {
     Message(NodeId, Bytes),
     Request(P::Request),
-    Snapshot(Box<Manifest>, Bytes),
     Checkpoint(Transaction, Bytes),
     ChangeMembers(Token, Vec<MemberChange>),
+    TransferLeadership(Token, Option<NodeId>),
     Unreachable(NodeId),
     Start,
 }
@@ -117,6 +142,7 @@ pub struct Node<P: NodeProtocol, S> {
     peers: Peers,
     log: LogState,
     checkpoints: Checkpoints,
+    saves: Saves,
     timers: Timers<P::Timer>,
     queued_inputs: Vec<QueuedInput<P>>,
     /// Messages that wait for the block that records their sender's disk.
@@ -150,11 +176,12 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         store: S,
         options: impl Into<NodeOptions<P::Options>>,
     ) -> Result<Self, NodeError> {
-        if !members.contains(&id) {
-            return Err(NodeError::Config(alloc::format!("the members must include node {id}")));
-        }
-        let metadata = Metadata::new(P::NAME, id, store.id(), members);
-        Self::format(metadata, store, options.into())
+        let options = options.into();
+        let mut metadata = Self::initial_metadata(id, members, &store)?;
+        metadata.origin = options.cluster.map(Origin::without_state);
+        let mut node = Self::format(metadata, store, &options, Stored::default())?;
+        node.log.snapshots.may_be_ahead = false;
+        Ok(node)
     }
 
     /// Restarts node `id` from its store. The first events rebuild the application's state.
@@ -180,13 +207,18 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         options: impl Into<NodeOptions<P::Options>>,
     ) -> Result<Self, OpenFailure<S>> {
         let options = options.into();
-        let mut journal = Journal::new(store, Metadata::default(), options.compact_bytes);
+        let mut journal = Journal::new(store, Metadata::default(), &options);
         let recovered = journal.load().and_then(|contents| {
-            let Metadata { node, protocol, .. } = &journal.metadata;
+            let Metadata { node, protocol, origin, .. } = &journal.metadata;
             if *node != id || protocol != P::NAME {
                 return Err(NodeError::ForeignStore { node: *node, protocol: protocol.clone() });
             }
-            Self::recover(&mut journal, contents, &options)
+            if options.cluster.is_some() && options.cluster != origin.map(|origin| origin.cluster) {
+                return Err(NodeError::OtherCluster);
+            }
+            let recovered = Self::recover(&mut journal.metadata, contents.decode()?, &options)?;
+            journal.write_boot()?;
+            Ok(recovered)
         });
         match recovered {
             Ok(recovered) => Ok(Self::assemble(journal, recovered, options.seed)),
@@ -197,7 +229,8 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     fn format(
         metadata: Metadata,
         store: S,
-        options: NodeOptions<P::Options>,
+        options: &NodeOptions<P::Options>,
+        initial: Stored<P::Record>,
     ) -> Result<Self, NodeError> {
         if metadata.node.0 == 0 || metadata.members.contains(&NodeId(0)) {
             return Err(NodeError::Config("node IDs start at 1".into()));
@@ -205,17 +238,25 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         if metadata.disk.0 == 0 {
             return Err(NodeError::Config("the store's ID must be random, not zero".into()));
         }
-        let mut journal = Journal::create(store, metadata, options.compact_bytes)?;
-        let recovered = Self::recover(&mut journal, Contents::default(), &options)?;
+        let mut journal = Journal::create(store, metadata, options)?;
+        let (records, snapshot) = (initial.records.clone(), initial.snapshot.clone());
+        let recovered = Self::recover(&mut journal.metadata, initial, options)?;
+        if let Some((id, state)) = snapshot {
+            journal.write_state(&state, StateEnd::Snapshot(id))?;
+        }
+        for (_, record) in &records {
+            journal.push_record(record);
+        }
+        journal.write_boot()?;
         Ok(Self::assemble(journal, recovered, options.seed))
     }
 
+    /// Advances the boot number, which must be durable before a ballot or a transaction ID contains it.
     fn recover(
-        journal: &mut Journal<S>,
-        contents: Contents,
+        metadata: &mut Metadata,
+        Stored { records, snapshot, checkpoint }: Stored<P::Record>,
         options: &NodeOptions<P::Options>,
-    ) -> Result<(P, Peers, LogState), NodeError> {
-        let metadata = &mut journal.metadata;
+    ) -> Result<(P, Peers, LogState, Checkpoints), NodeError> {
         let next_boot = metadata.boot.0.checked_add(1);
         metadata.boot.0 = next_boot.ok_or(NodeError::Damaged("the boot number is out of range"))?;
         let members = Members::new(metadata.members.iter().copied())
@@ -224,8 +265,8 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             P::config(&options.protocol, &members, metadata.node).map_err(NodeError::Config)?;
         let mut settings = P::cluster_settings(&options.protocol);
         metadata.pin_settings(&settings)?;
-        let mut protocol = P::recover(config, metadata.boot, contents.decode_records()?)?;
-        let snapshot = contents.into_snapshot();
+        let checkpoints = Checkpoints::new(!records.is_empty(), checkpoint);
+        let mut protocol = P::recover(config, metadata.boot, records)?;
         if protocol.snapshot() != snapshot.as_ref().map(|(id, _)| *id) {
             return Err(NodeError::Damaged("the snapshot does not match the log"));
         }
@@ -237,15 +278,15 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             OwnDisk::replacement(metadata.disk)
         };
         protocol.set_own_disk(own_disk);
-        let peers = Peers::new(metadata.node, own_disk, settings, &protocol);
-        // The boot number must be durable before a ballot or a transaction ID contains it.
-        journal.write_boot()?;
-        Ok((protocol, peers, LogState::new(snapshot, options.compact_bytes)))
+        let peers = Peers::new(metadata, own_disk, settings, &protocol);
+        let position = options.seed.wrapping_add(metadata.node.0.into());
+        let snapshots = Snapshots::new(snapshot, options.compact_bytes, position);
+        Ok((protocol, peers, LogState::new(snapshots), checkpoints))
     }
 
     fn assemble(
         journal: Journal<S>,
-        (protocol, peers, log): (P, Peers, LogState),
+        (protocol, peers, log, checkpoints): (P, Peers, LogState, Checkpoints),
         seed: u64,
     ) -> Self {
         let Metadata { node, boot, .. } = journal.metadata;
@@ -253,7 +294,8 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         Self {
             protocol,
             stepper: Stepper::new(journal.last_lsn()),
-            checkpoints: Checkpoints::new(journal.last_lsn() > Lsn::ZERO),
+            checkpoints,
+            saves: Saves::default(),
             journal,
             peers,
             log,
@@ -304,6 +346,9 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     pub fn next_event(&mut self) -> Option<EventOf<P>> {
         let Some(event) = self.events.pop_front() else {
             // Comes last, so that a caller who collects the events has applied all others by then.
+            if !self.log.snapshots.may_be_due() || self.current_save().is_some() {
+                return None;
+            }
             return self.log.snapshots.take_due_event().and_then(P::Event::log_event);
         };
         P::Event::on_taken(&event, &mut self.log);
@@ -313,11 +358,14 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     }
 
     /// When to call [`step`](Self::step) if no input arrives. It is already due while inputs are
-    /// queued, and `None` if the node is idle.
+    /// queued or a part of a state can be written, and `None` if the node is idle.
     #[inline]
     #[must_use]
     pub fn deadline(&self) -> Option<Duration> {
-        if !self.queued_inputs.is_empty() || self.has_unreported_sync() {
+        if !self.queued_inputs.is_empty()
+            || self.has_unreported_sync()
+            || (self.has_unsaved_state() && self.is_save_due())
+        {
             return Some(self.now.since(Time::ZERO));
         }
         // A replicated log reclaims in one step, and only a log has transfers.
@@ -353,6 +401,13 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     #[must_use]
     pub fn status(&self) -> P::Status {
         self.protocol.status()
+    }
+
+    /// A problem that an operator must fix, with its remedy, such as a peer whose store has lost
+    /// acknowledged blocks. A replicated log also reports each new one as a [`LogEvent::Warning`].
+    #[must_use]
+    pub fn warning(&self) -> Option<String> {
+        self.protocol.warning()
     }
 
     /// For each peer whose messages were dropped since the start: how many, and the latest reason.

@@ -6,6 +6,7 @@
 
 use super::{
     DropReason,
+    founding::Origin,
     journal::{Metadata, RETAINED_BUFFER_BYTES},
 };
 use crate::{
@@ -17,6 +18,9 @@ use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use bytes::Bytes;
 
 const HEADER_VERSION: u8 = 1;
+/// The sender's [`Origin`] follows the version. Releases before 0.1.5 could not compare it, and drop
+/// such messages.
+const CLUSTER_HEADER_VERSION: u8 = 2;
 
 /// The body is a message of the protocol. The other kinds transfer snapshots.
 pub(super) const KIND_PROTOCOL: u8 = 1;
@@ -63,6 +67,7 @@ impl Peer {
 
 pub(super) struct Peers {
     node: NodeId,
+    origin: Option<Origin>,
     disk: OwnDisk,
     standing: Standing,
     settings: Vec<(String, String)>,
@@ -84,7 +89,7 @@ fn rosters<P: Algorithm>(protocol: &P) -> Option<Vec<Roster>> {
 
 impl Peers {
     pub(super) fn new<P: Algorithm>(
-        node: NodeId,
+        metadata: &Metadata,
         disk: OwnDisk,
         mut settings: Vec<(&str, String)>,
         protocol: &P,
@@ -95,7 +100,8 @@ impl Peers {
         }
         let settings = settings.into_iter().map(|(name, value)| (name.into(), value));
         Self {
-            node,
+            node: metadata.node,
+            origin: metadata.origin,
             disk,
             standing: Claim::of(disk, &protocol.rosters()).standing,
             settings: settings.collect(),
@@ -176,7 +182,13 @@ impl Peers {
     fn encode_header(&mut self, to: NodeId) {
         let position = self.peer_position_or_insert(to);
         let (peer, out) = (&mut self.peers[position], &mut self.buffer);
-        out.push(HEADER_VERSION);
+        match self.origin {
+            Some(origin) => {
+                out.push(CLUSTER_HEADER_VERSION);
+                origin.put(out);
+            }
+            None => out.push(HEADER_VERSION),
+        }
         (self.node, self.disk.id()).put(out);
         match self.standing {
             Standing::Initial => out.push(0),
@@ -207,12 +219,14 @@ impl Peers {
         metadata: &Metadata,
     ) -> Result<(usize, Claim), DropReason> {
         let (input, error_context) = (&mut Decoder::new(message.clone()), "header");
-        match input.byte(error_context)? {
-            HEADER_VERSION => {}
+        let sender_origin = match input.byte(error_context)? {
+            HEADER_VERSION => None,
+            CLUSTER_HEADER_VERSION => Some(Origin::take(input)?),
             kind => {
                 return Err(DecodeError::UnknownKind { kind, what: error_context }.into());
             }
-        }
+        };
+        Origin::check_peer(self.origin, sender_origin)?;
         let (sender, sender_disk): (NodeId, DiskId) = Field::take(input)?;
         let standing = match input.byte(error_context)? {
             0 => Standing::Initial,

@@ -6,10 +6,7 @@ use super::{
     log::LogState,
     peers::{KIND_PROTOCOL, Peers},
 };
-use crate::{
-    DecodeError, Input, Lsn, NodeId, Outlet, Time, Wire, admission::Standing,
-    contract::replicated_log::Request, hot_vec,
-};
+use crate::{DecodeError, Input, Lsn, NodeId, Outlet, Time, Wire, admission::Standing, hot_vec};
 use alloc::collections::VecDeque;
 use bytes::{Buf as _, Bytes};
 use core::{mem, ops::RangeInclusive, time::Duration};
@@ -115,8 +112,8 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         });
         result?;
         self.queued_inputs = queued_inputs;
-        if Self::IS_LOG && self.log.transfers.is_active() {
-            self.install_download()?;
+        if self.has_unsaved_state() {
+            self.advance_save()?;
         }
         if self.timers.next().is_some_and(|deadline| deadline <= now) {
             // The inputs may have reset or cancelled the expired timers.
@@ -124,11 +121,21 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             while let Some(timer) = self.timers.pop(now) {
                 self.handle(Input::Timer(timer));
             }
+            if Self::IS_LOG {
+                self.report_new_warning();
+                self.expire_handovers();
+            }
         }
-        if self.reclaim_target.is_some() || self.journal.is_compaction_due() {
+        // Until a state has ended, its predecessor and the log since then are still live.
+        if self.reclaim_target.is_some()
+            || (self.journal.is_compaction_due() && self.saves.active.is_none())
+        {
             self.reclaim();
         }
         self.finish_batch(release_before, &mut send)?;
+        if self.journal.has_buffered_part() {
+            self.journal.write_block()?;
+        }
         self.update_timers();
         if Self::IS_LOG && self.log.transfers.is_active() {
             self.advance_transfers(&mut send);
@@ -190,19 +197,11 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     fn handle_queued(&mut self, input: QueuedInput<P>) -> Result<(), NodeError> {
         match input {
             QueuedInput::Message(from, message) => self.handle_message(from, message)?,
-            QueuedInput::Request(request) => {
-                if self.checkpoints.admit(P::Event::commit_request(&request)) {
-                    self.handle(Input::Request(request));
-                }
-            }
-            QueuedInput::Snapshot(manifest, state) => {
-                self.offer_snapshot(manifest.id, state, Request::SnapshotTaken(manifest))?;
-            }
+            QueuedInput::Request(request) => self.handle_request(request),
             QueuedInput::Checkpoint(last_commit, state) => {
-                if !self.protocol.checkpoint_at(last_commit, state, &mut self.stepper.effects) {
-                    self.checkpoints.skipped_count += 1;
-                }
+                self.begin_checkpoint(last_commit, state)
             }
+            QueuedInput::TransferLeadership(token, to) => self.begin_handover(token, to),
             QueuedInput::ChangeMembers(token, changes) => self.begin_member_change(token, changes),
             QueuedInput::Unreachable(peer) => {
                 self.log.transfers.on_unreachable(peer);
@@ -210,7 +209,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             }
             QueuedInput::Start => {
                 self.handle(Input::Start);
-                self.checkpoints.on_started::<P>(&self.stepper.effects.events);
+                self.checkpoints.on_started::<P>(&mut self.stepper.effects.events);
             }
         }
         Ok(())
@@ -318,7 +317,11 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             }
             self.report_sync(&mut release_before, send);
         }
-        release_before.map_or(Ok(()), |before_lsn| self.journal.release(before_lsn))
+        if let Some(before_lsn) = release_before {
+            self.journal.release(before_lsn)?;
+            self.move_checkpoint_if_due();
+        }
+        Ok(())
     }
 
     #[inline]

@@ -23,14 +23,14 @@ pub enum WriteStatus {
 /// A table from integers to byte strings is enough. Only one node may use it at a time. Test an
 /// implementation with [`check_store`](super::check_store).
 ///
-/// A block holds the records of one step, or up to 16 MiB of a snapshot. Blocks have checksums,
+/// A block holds the records of one step, and up to 16 MiB of a saved state. Blocks have checksums,
 /// except those that release 0.1.3 wrote. [`Node::open`](super::Node::open) fails on an altered,
 /// misplaced or missing block, but **cannot detect that the newest blocks are missing**.
 ///
 /// # Group commit
 ///
 /// A store can finish its writes later. The node keeps stepping, and holds back the messages and
-/// events that depend on a pending write. Only `create`, `join` and `open` still wait.
+/// events that depend on a pending write. Only creating and opening it still wait.
 ///
 /// 1. Implement `Store::start_append`: queue the block and return `WriteStatus::Pending`.
 /// 2. Sync on any thread, once for all nodes that share the disk.

@@ -5,9 +5,10 @@
 //! snapshot holds only committed state, so none of these messages waits for the store.
 
 use super::{
-    Node, NodeError, NodeProtocol, QueuedInput, Store,
+    Node, NodeProtocol, QueuedInput, Store,
     adapter::Adapter as _,
-    download::{Download, chunk_range},
+    download::{Download, UNWRITTEN_BYTES_MAX, chunk_range},
+    journal::Piece,
     snapshots::index_of,
 };
 use crate::{
@@ -82,6 +83,11 @@ impl Transfers {
     #[inline]
     pub(super) fn is_active(&self) -> bool {
         !self.orders.is_empty() || !self.uploads.is_empty() || self.download.is_some()
+    }
+
+    #[inline]
+    pub(super) const fn has_download(&self) -> bool {
+        self.download.is_some()
     }
 
     #[inline]
@@ -160,7 +166,8 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             && (state.is_some()
                 || self.log.transfers.download.as_deref().is_none_or(should_replace))
         {
-            let mut download = Download::new(peer, disk, manifest, self.now);
+            let save_id = self.journal.new_save_id();
+            let mut download = Download::new(peer, disk, manifest, save_id, self.now);
             download.state = state.or(download.state);
             self.log.transfers.download = Some(Box::new(download));
         }
@@ -227,17 +234,38 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         Ok(())
     }
 
-    /// Offers a complete download to the protocol. Raft accepts it only from its leader, which it
-    /// may have forgotten during a slow transfer, so the offer is repeated in every step.
-    #[cold]
-    pub(super) fn install_download(&mut self) -> Result<(), NodeError> {
-        let Some(Download { sender, manifest, state: Some(state), .. }) =
-            self.log.transfers.download.as_deref()
+    fn next_download_piece(&self) -> Option<Piece> {
+        let download = self.log.transfers.download.as_deref()?;
+        self.journal.next_piece(download.save_id, download.bytes(), download.state.is_some())
+    }
+
+    pub(super) fn is_download_save_due(&self) -> bool {
+        let was_offered =
+            self.log.transfers.download.as_ref().is_some_and(|download| download.was_offered);
+        !was_offered && self.next_download_piece().is_some()
+    }
+
+    /// Writes a part of the download, or offers all of it to the protocol. Raft accepts it only from
+    /// its leader, which it may have forgotten during a slow transfer, so every step repeats the offer.
+    pub(super) fn save_download(&mut self) {
+        let (Some(piece), Some(download)) =
+            (self.next_download_piece(), self.log.transfers.download.as_deref_mut())
         else {
-            return Ok(());
+            return;
         };
-        let report = Request::SnapshotReceived { from: *sender, manifest: manifest.clone() };
-        self.offer_snapshot(manifest.id, state.clone(), report)
+        if piece == Piece::Part {
+            self.journal.push_part(download.save_id, download.bytes());
+            if download.state.is_some() {
+                // The sender owes nothing more, so its silence is no reason to start again.
+                download.last_heard = self.now;
+            }
+        } else if let Some(state) = download.state.clone() {
+            download.was_offered = true;
+            let (save_id, manifest) = (download.save_id, download.manifest.clone());
+            let id = manifest.id;
+            let report = Request::SnapshotReceived { from: download.sender, manifest };
+            self.offer_snapshot(id, save_id, state, report);
+        }
     }
 
     #[cold]
@@ -254,7 +282,10 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
                 || now.since(download.last_heard) >= ABANDON_AFTER
         });
         if let Some(download) = download
-            && let Some(chunks) = download.next_request(now)
+            && let unwritten_bytes =
+                self.journal.unwritten_bytes(download.save_id, download.bytes())
+            && let is_paused = unwritten_bytes > self.journal.part_bytes() + UNWRITTEN_BYTES_MAX
+            && let Some(chunks) = download.next_request(now, is_paused)
         {
             let request = TransferMessage::Request {
                 id: download.manifest.id,

@@ -4,12 +4,17 @@
 //! refers to it. The newest metadata says where the live blocks begin, which tells a lost block
 //! from a released one.
 
+mod parts;
+
+pub(super) use parts::{Piece, SaveId, StateEnd};
+
 use super::{
-    NodeError, Store, WriteStatus,
+    NodeError, NodeOptions, Store, WriteStatus,
     block::{
-        self, Block, METADATA_KIND, RECORD_KIND, SNAPSHOT_END_KIND, SNAPSHOT_PART_KIND,
-        WHOLE_SNAPSHOT_KIND,
+        self, Block, CHECKPOINT_END_KIND, CLUSTER_METADATA_KIND, METADATA_KIND, RECORD_KIND,
+        SNAPSHOT_END_KIND, SNAPSHOT_PART_KIND, WHOLE_SNAPSHOT_KIND,
     },
+    founding::Origin,
 };
 use crate::{
     Boot, DecodeError, Decoder, DiskId, Field, Lsn, NodeId, Wire,
@@ -17,9 +22,7 @@ use crate::{
 };
 use alloc::{collections::VecDeque, string::String, vec::Vec};
 use bytes::Bytes;
-
-/// A larger snapshot spans several blocks, so that no state outgrows the store's values.
-const SNAPSHOT_PART_BYTES: usize = 16 << 20;
+use parts::Parts;
 
 /// A buffer that a snapshot has enlarged shrinks back to this capacity.
 pub(super) const RETAINED_BUFFER_BYTES: usize = 4 << 20;
@@ -38,6 +41,8 @@ pub(super) struct Metadata {
     pub(super) bootstrap_disks: Vec<(NodeId, DiskId)>,
     first_block: u64,
     first_record_lsn: Lsn,
+    /// Precedes the encoding of the other fields, in an item of its own kind.
+    pub(super) origin: Option<Origin>,
 }
 
 impl Metadata {
@@ -101,6 +106,7 @@ impl Field for Metadata {
             bootstrap_disks: Field::take(input)?,
             first_block: Field::take(input)?,
             first_record_lsn: Field::take(input)?,
+            origin: None,
         })
     }
 }
@@ -110,27 +116,65 @@ impl Field for Metadata {
 pub(super) struct Contents {
     records: Vec<(Lsn, Bytes)>,
     snapshot: Option<(SnapshotId, Vec<Bytes>)>,
-    /// The parts since the last complete snapshot, with their block numbers.
+    /// The state of the newest checkpoint, unless it is in the protocol's record.
+    checkpoint: Option<Vec<Bytes>>,
+    /// The parts since the last complete state, with their block numbers.
     snapshot_parts: Vec<(u64, Bytes)>,
     has_checksums: bool,
 }
 
 impl Contents {
-    pub(super) fn into_snapshot(self) -> Option<(SnapshotId, Bytes)> {
-        self.snapshot.map(|(id, parts)| (id, parts.concat().into()))
+    pub(super) fn decode<R: Wire>(self) -> Result<Stored<R>, DecodeError> {
+        let records = self.records.into_iter().map(|(lsn, bytes)| Ok((lsn, R::decode(bytes)?)));
+        Ok(Stored {
+            records: records.collect::<Result<_, DecodeError>>()?,
+            snapshot: self.snapshot.map(|(id, parts)| (id, parts.concat().into())),
+            checkpoint: self.checkpoint.map(|parts| parts.concat().into()),
+        })
     }
 
-    pub(super) fn decode_records<R: Wire>(&self) -> Result<Vec<(Lsn, R)>, DecodeError> {
-        let records = self.records.iter();
-        records.map(|(lsn, bytes)| Ok((*lsn, R::decode(bytes.clone())?))).collect()
+    /// Takes the parts of the state that ends here, and returns the block of the first one too.
+    /// A crash leaves surplus parts, and an obsolete state may be partly released.
+    fn take_parts(&mut self, part_count: u64) -> Option<(Option<u64>, Vec<Bytes>)> {
+        let mut parts = core::mem::take(&mut self.snapshot_parts);
+        let surplus = parts.len().checked_sub(usize::try_from(part_count).ok()?)?;
+        let (block_numbers, parts): (Vec<_>, _) = parts.drain(surplus..).unzip();
+        Some((block_numbers.first().copied(), parts))
     }
+}
+
+/// The records and the state from which a node starts.
+pub(super) struct Stored<R> {
+    pub(super) records: Vec<(Lsn, R)>,
+    pub(super) snapshot: Option<(SnapshotId, Bytes)>,
+    pub(super) checkpoint: Option<Bytes>,
+}
+
+impl<R> Default for Stored<R> {
+    fn default() -> Self {
+        Self { records: Vec::new(), snapshot: None, checkpoint: None }
+    }
+}
+
+/// Whether the store is empty, or holds only the parts that an interrupted `create_from` wrote.
+fn is_blank(disk: DiskId, blocks: &[(u64, Bytes)]) -> bool {
+    blocks.iter().zip(1..).all(|((block_number, block), expected_number)| {
+        *block_number == expected_number
+            && Block::parse(disk, *block_number, block.clone())
+                .is_ok_and(|block| block.items.iter().all(|(kind, _)| *kind == SNAPSHOT_PART_KIND))
+    })
 }
 
 fn newest_metadata(disk: DiskId, blocks: &[(u64, Bytes)]) -> Result<Metadata, NodeError> {
     for (block_number, block) in blocks.iter().rev() {
         let items = Block::parse(disk, *block_number, block.clone())?.items;
-        if let Some((_, payload)) = items.into_iter().rfind(|(kind, _)| *kind == METADATA_KIND) {
-            let metadata = Metadata::take(&mut Decoder::new(payload))?;
+        let is_metadata =
+            |(kind, _): &(u8, _)| matches!(*kind, METADATA_KIND | CLUSTER_METADATA_KIND);
+        if let Some((kind, payload)) = items.into_iter().rfind(is_metadata) {
+            let input = &mut Decoder::new(payload);
+            let origin =
+                (kind == CLUSTER_METADATA_KIND).then(|| Origin::take(input)).transpose()?;
+            let metadata = Metadata { origin, ..Metadata::take(input)? };
             if metadata.first_block > *block_number {
                 return Err(NodeError::Damaged("the blocks were renumbered"));
             }
@@ -162,8 +206,9 @@ pub(super) struct Journal<S> {
     pub(super) durable: Position,
     /// The blocks after `durable`.
     pending: VecDeque<Position>,
-    /// The first block of the newest snapshot.
+    /// The first block of the newest complete state.
     snapshot_block: Option<u64>,
+    parts: Parts,
     stored_bytes: u64,
     compaction_threshold_bytes: u64,
     /// The value of `stored_bytes` at which the next compaction is due.
@@ -171,9 +216,11 @@ pub(super) struct Journal<S> {
 }
 
 impl<S: Store> Journal<S> {
-    pub(super) fn new(store: S, metadata: Metadata, compaction_threshold_bytes: u64) -> Self {
+    pub(super) fn new<O>(store: S, metadata: Metadata, options: &NodeOptions<O>) -> Self {
+        let compaction_threshold_bytes = options.compact_bytes;
         Self {
             store,
+            parts: Parts::new(options.part_bytes),
             written: Position::default(),
             durable: Position::default(),
             pending: VecDeque::new(),
@@ -188,20 +235,25 @@ impl<S: Store> Journal<S> {
         }
     }
 
-    pub(super) fn create(
+    pub(super) fn create<O>(
         mut store: S,
         metadata: Metadata,
-        compaction_threshold_bytes: u64,
+        options: &NodeOptions<O>,
     ) -> Result<Self, NodeError> {
-        if !store.load().map_err(NodeError::Store)?.is_empty() {
+        let blocks = store.load().map_err(NodeError::Store)?;
+        if !is_blank(store.id(), &blocks) {
             return Err(NodeError::UsedStore);
         }
-        Ok(Self::new(store, metadata, compaction_threshold_bytes))
+        let mut journal = Self::new(store, metadata, options);
+        journal.written.block = blocks.len() as u64;
+        journal.metadata.first_block = journal.next_block();
+        journal.durable.first_block = journal.metadata.first_block;
+        Ok(journal)
     }
 
     pub(super) fn load(&mut self) -> Result<Contents, NodeError> {
         let mut blocks = self.store.load().map_err(NodeError::Store)?;
-        if blocks.is_empty() {
+        if is_blank(self.store.id(), &blocks) {
             return Err(NodeError::BlankStore);
         }
         self.metadata = newest_metadata(self.store.id(), &blocks)?;
@@ -253,14 +305,21 @@ impl<S: Store> Journal<S> {
                 SNAPSHOT_END_KIND => {
                     let (id, part_count): (SnapshotId, u64) =
                         Field::take(&mut Decoder::new(payload))?;
-                    // A crash leaves surplus parts, and an obsolete snapshot may be partly released.
-                    let mut parts = core::mem::take(&mut contents.snapshot_parts);
-                    if let Some(surplus) = parts.len().checked_sub(part_count as usize) {
-                        let (numbers, parts): (Vec<_>, _) = parts.drain(surplus..).unzip();
-                        self.snapshot_block = numbers.first().copied().or(Some(block_number));
+                    if let Some((first_block, parts)) = contents.take_parts(part_count) {
+                        self.snapshot_block = first_block.or(Some(block_number));
                         contents.snapshot = Some((id, parts));
                     }
                 }
+                CHECKPOINT_END_KIND => match u64::take(&mut Decoder::new(payload))? {
+                    // Any parts before this item belong to a state that ends later.
+                    0 => (self.snapshot_block, contents.checkpoint) = (None, None),
+                    part_count => {
+                        if let Some((first_block, parts)) = contents.take_parts(part_count) {
+                            self.snapshot_block = first_block;
+                            contents.checkpoint = Some(parts);
+                        }
+                    }
+                },
                 _ => {}
             }
         }
@@ -302,21 +361,6 @@ impl<S: Store> Journal<S> {
     pub(super) fn push_record(&mut self, record: &impl Wire) {
         self.push_item(RECORD_KIND, |out| record.encode(out));
         self.last_lsn = self.last_lsn.next();
-    }
-
-    /// Leaves the snapshot's end in the buffer. Its record must follow before the next write.
-    pub(super) fn push_snapshot(&mut self, id: SnapshotId, state: &[u8]) -> Result<(), NodeError> {
-        self.snapshot_block = Some(self.next_block());
-        let mut part_count = 0_u64;
-        for part in state.chunks(SNAPSHOT_PART_BYTES) {
-            if part_count > 0 {
-                self.write_block()?;
-            }
-            self.push_item(SNAPSHOT_PART_KIND, |out| out.extend_from_slice(part));
-            part_count += 1;
-        }
-        self.push_item(SNAPSHOT_END_KIND, |out| (id, part_count).put(out));
-        Ok(())
     }
 
     /// Hands all buffered items to the store, which may finish the write later.
@@ -372,7 +416,12 @@ impl<S: Store> Journal<S> {
 
     fn push_metadata(&mut self) {
         let metadata = self.metadata.clone();
-        self.push_item(METADATA_KIND, |out| metadata.put(out));
+        match metadata.origin {
+            Some(origin) => {
+                self.push_item(CLUSTER_METADATA_KIND, |out| (origin, metadata).put(out))
+            }
+            None => self.push_item(METADATA_KIND, |out| metadata.put(out)),
+        }
     }
 
     pub(super) fn write_metadata(&mut self) -> Result<(), NodeError> {
@@ -385,6 +434,10 @@ impl<S: Store> Journal<S> {
     pub(super) fn write_boot(&mut self) -> Result<(), NodeError> {
         self.durable.first_block = self.metadata.first_block;
         self.push_metadata();
+        self.write_and_wait()
+    }
+
+    fn write_and_wait(&mut self) -> Result<(), NodeError> {
         self.write_with(|store, number, block| {
             store.append(number, block).map(|()| WriteStatus::Durable)
         })
@@ -408,11 +461,13 @@ impl<S: Store> Journal<S> {
         Some(last_lsn.next())
     }
 
-    /// Deletes the blocks that hold only records before `before_lsn`, up to the newest snapshot.
+    /// Deletes the blocks that hold only records before `before_lsn`, up to the first block of a
+    /// state that is live or still being written.
     #[cold]
     pub(super) fn release(&mut self, before_lsn: Lsn) -> Result<(), NodeError> {
         self.metadata.first_record_lsn = before_lsn.max(self.metadata.first_record_lsn);
         while Some(self.metadata.first_block) != self.snapshot_block
+            && Some(self.metadata.first_block) != self.parts.first_block()
             && let Some((_, block_bytes)) =
                 self.blocks.pop_front_if(|(last_lsn, _)| *last_lsn < before_lsn)
         {
