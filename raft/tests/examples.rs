@@ -418,3 +418,34 @@ fn a_store_over_tcp_survives_kills_and_a_lagging_node_catches_up_by_snapshot() {
     let error = store.ask(&["run", "1"]).unwrap_err();
     assert!(error.contains("data-1"), "{error}");
 }
+
+#[test]
+fn a_service_on_a_node_loses_nothing_when_its_processes_are_killed() {
+    let _cluster_guard = lock_cluster();
+    let temp_dir = TempDir::new().unwrap();
+    let dir = temp_dir.path().join("cluster");
+    let service = Processes::new(example("raft", "tcp_service"), dir.clone(), 3);
+    service.ask(&["init"]).unwrap();
+    assert!(service.ask(&["init"]).is_err(), "a cluster is created once");
+    let run_client = |args: &[&str]| run_client_until(&service, args, |_| true);
+    NODES.iter().for_each(|node| service.run(*node));
+
+    // Each node misses 3 MB, and the others save snapshots of several parts meanwhile.
+    let value = |key: usize| format!("{key}:=").repeat(25_000);
+    for (round, node) in NODES.into_iter().enumerate() {
+        service.kill(node);
+        for key in 30 * round..30 * (round + 1) {
+            run_client(&["put", &key.to_string(), &value(key)]);
+        }
+        service.run(node);
+    }
+    NODES.iter().for_each(|node| service.kill(*node));
+    NODES[1..].iter().for_each(|node| service.run(*node));
+    for key in 0..90 {
+        assert!(run_client(&["get", &key.to_string()]) == value(key), "key {key}");
+    }
+
+    fs::remove_dir_all(dir.join("data-1")).unwrap();
+    let error = service.ask(&["run", "1"]).unwrap_err();
+    assert!(error.contains("data-1"), "{error}");
+}
