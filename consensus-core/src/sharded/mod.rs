@@ -50,7 +50,8 @@
 //! 3. A multi-shard read reads its keys twice. If no key was locked and no version changed, all
 //!    values coexisted between the two rounds. A locked key may have a stale value. If the keys are
 //!    written too often for this, a transaction locks them all, and the read returns the values
-//!    that it saw.
+//!    that it saw. If a key has no version, two further rounds also show that no shard has forgotten
+//!    a deletion in between.
 //! 4. A leader serves a read only after its group has confirmed that it still leads.
 //!
 //! # Reading everything
@@ -80,7 +81,8 @@
 //! - Rebuilding a shard blocks the machine for a time that grows with the shard. Default election
 //!   timeouts grow accordingly; configured ones must allow for it.
 //! - There are at most 64 shards. Their number and the machines' IDs are fixed at bootstrap.
-//! - Deleted keys keep their version, and so use a little memory.
+//! - A deleted key leaves the replicas with the shard's next checkpoint. The leader keeps its hash and
+//!   its [version](store::Item::version) for a short time.
 //! - Each shard remembers the last transaction of the 100,000 clients that it served most recently
 //!   as coordinator. A retry by any other client is executed again.
 //! - A checkpoint is encoded and replicated in the background, where it takes up to three quarters

@@ -146,5 +146,5 @@ async fn backup_under_load_is_consistent_and_restores_to_another_shard_count() {
     let values = read(&client, filler_keys.clone()).await.into_iter();
     assert!(values.map(|item| item.value).eq(filler_keys.iter().map(|key| Some(value_for(key)))));
     let deleted_item = &read(&client, vec!["gone".into()]).await[0];
-    assert!(deleted_item.version.is_some() && deleted_item.value.is_none(), "{deleted_item:?}");
+    assert_eq!(*deleted_item, Item::default(), "a backup holds no deleted keys");
 }

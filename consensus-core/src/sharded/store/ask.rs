@@ -2,7 +2,7 @@
 
 use super::{Item, Step};
 use crate::{
-    ClientId, Index, NodeId, Sequence, codec,
+    Boot, ClientId, Index, NodeId, Sequence, codec,
     contract::{
         atomic_commit::Transaction,
         replicated_log::{MemberChange, Membership},
@@ -10,6 +10,9 @@ use crate::{
 };
 use alloc::vec::Vec;
 use bytes::Bytes;
+
+/// A host's incarnation, and how often it has forgotten deletions.
+pub(super) type Generation = (Boot, u64);
 
 /// A request to a shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -42,6 +45,8 @@ pub(super) enum ShardRequest {
     Change { since: Index, change: MemberChange },
     /// Reads the next page of a cut.
     Scan { cut: Transaction, after: Option<Bytes>, bytes: u32 },
+    /// Like `Read`, but asks for [`Reply::FoundInGeneration`]. A host of release 0.1.4 ignores it.
+    ReadWithGeneration { keys: Vec<Bytes> },
 }
 
 codec! {
@@ -52,6 +57,7 @@ codec! {
         4 since 1 Log => Members {},
         5 since 1 Log => Change { since, change },
         6 since 1 Log => Scan { cut, after, bytes },
+        7 since 1 Log => ReadWithGeneration { keys },
     }
 }
 
@@ -88,6 +94,12 @@ pub(super) enum Reply {
     Working {
         id_gaps: Vec<u64>,
     },
+    /// Like `Found`. The host has forgotten no deletion between two replies of the same generation.
+    FoundInGeneration {
+        items: Vec<Item>,
+        locked: bool,
+        generation: Generation,
+    },
 }
 
 impl Reply {
@@ -120,5 +132,6 @@ codec! {
         5 since 1 Log => Members { shard, index, members },
         6 since 1 Log => Page { items },
         7 since 1 Log => Working { id_gaps },
+        8 since 1 Log => FoundInGeneration { items, locked, generation },
     }
 }

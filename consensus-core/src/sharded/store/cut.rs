@@ -132,7 +132,7 @@ impl Cuts {
     }
 
     /// The next page of a cut: up to `page_bytes_max` of the items after `after_key`, but at least one if any
-    /// remain. `items` is the shard's current content, from which keys are never removed. Returns
+    /// remain. `items` is the shard's current content. Returns
     /// `None` if the cut is lost or a scan has already moved past `after_key`.
     pub(super) fn page(
         &mut self,
@@ -150,13 +150,24 @@ impl Cuts {
             first_saved_item.remove();
         }
         let lower_bound = cut.scanned_through.clone().map_or(Bound::Unbounded, Bound::Excluded);
-        let unscanned_items = items.range((lower_bound, Bound::Unbounded));
+        let unscanned_keys = (lower_bound, Bound::Unbounded);
+        let mut saved_items = cut.saved_items.range(unscanned_keys.clone()).peekable();
+        let mut current_items = items.range(unscanned_keys).peekable();
+        // Merges the two maps. A saved item hides the current one, which may have been deleted.
+        let cut_items = core::iter::from_fn(|| {
+            let current_key = current_items.peek().map(|(key, _)| *key);
+            match saved_items.next_if(|(key, _)| current_key.is_none_or(|current| *key <= current))
+            {
+                Some((key, saved_item)) => {
+                    current_items.next_if(|(current_key, _)| *current_key == key);
+                    Some((key, saved_item.as_ref()))
+                }
+                None => current_items.next().map(|(key, item)| (key, Some(item))),
+            }
+        });
         let (mut page, mut page_bytes) = (Vec::new(), 0);
-        for (key, current_item) in
-            unscanned_items.take_while(|(key, _)| Some(*key) <= cut.last_key.as_ref())
-        {
-            let Some(item) = cut.saved_items.get(key).map_or(Some(current_item), Option::as_ref)
-            else {
+        for (key, item) in cut_items.take_while(|(key, _)| Some(*key) <= cut.last_key.as_ref()) {
+            let Some(item) = item else {
                 continue;
             };
             page_bytes += item.encoded_len_max(key);
@@ -237,6 +248,19 @@ mod tests {
             shard.write(key, "newer");
         }
         assert!(shard.0.cuts[0].saved_items.is_empty());
+    }
+
+    #[test]
+    fn a_scan_sees_the_keys_that_were_deleted_after_its_cut() {
+        for deleted_keys in [&["b"][..], &["d"], &["f"], &["b", "c", "d", "f"]] {
+            let mut shard = ShardFixture::new();
+            shard.write("c", "new");
+            for key in deleted_keys.iter().copied().map(Bytes::from) {
+                shard.0.save_before_write(&key, shard.1.remove(&key).as_ref());
+            }
+            assert_eq!(shard.page(1, None, 1000), Some("b old d old f old".into()));
+            assert_eq!(shard.page(1, Some("b"), 1), Some("d old".into()));
+        }
     }
 
     #[test]

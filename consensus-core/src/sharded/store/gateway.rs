@@ -15,7 +15,7 @@ mod resend;
 
 use super::{
     Item, Limits, Operation, Outcome, Step,
-    ask::{Reply, ShardRequest},
+    ask::{Generation, Reply, ShardRequest},
     first_call_number, refusal, shard_of,
 };
 use crate::{
@@ -69,19 +69,32 @@ enum ReadMode {
     /// Read all keys repeatedly until two consecutive rounds agree.
     #[default]
     Rounds,
-    /// The keys are written too often for that: run a transaction that locks them all.
+    /// A key has no version. It would have none again if it were written, deleted and forgotten
+    /// between two rounds, so the rounds must also agree on each shard's generation.
+    RoundsWithGenerations,
+    /// Rounds have failed, usually because the keys are written too often: run a transaction that locks them all.
     LockKeys,
     /// The locking transaction has committed: fetch from the shards the values that it read.
     FetchLockedValues(Transaction),
+}
+
+/// What one shard, or all shards of a read, returned in a round.
+#[derive(PartialEq, Eq, Debug)]
+struct Round {
+    items: Vec<Item>,
+    /// Whether any key was locked.
+    is_locked: bool,
+    /// In the order of the shards. Empty unless they were requested.
+    generations: Vec<Generation>,
 }
 
 #[derive(Debug, Default)]
 struct Read {
     keys: Vec<Bytes>,
     /// The result of the previous complete round, unless a key was locked.
-    previous_round: Option<Vec<Item>>,
-    /// The replies of the current round, by shard: the items, and whether any key was locked.
-    replies: SortedMap<NodeId, (Vec<Item>, bool)>,
+    previous_round: Option<Round>,
+    /// The replies of the current round, by shard.
+    replies: SortedMap<NodeId, Round>,
     /// The number of shards that hold the keys.
     shard_count: usize,
     mode: ReadMode,
@@ -152,18 +165,19 @@ impl Read {
         keys_by_shard
     }
 
-    /// Takes the items of a complete round, in the order of the keys, and whether any key was
-    /// locked.
-    fn finish_round(&mut self, shard_count: u16) -> (Vec<Item>, bool) {
-        let is_locked = self.replies.values().any(|(_, is_locked)| *is_locked);
-        let items_by_shard = core::mem::take(&mut self.replies).into_iter();
+    /// Takes the replies of a complete round, with the items in the order of the keys.
+    fn finish_round(&mut self, shard_count: u16) -> Round {
+        let is_locked = self.replies.values().any(|reply| reply.is_locked);
+        let generations =
+            self.replies.values().flat_map(|reply| &reply.generations).copied().collect();
+        let replies = core::mem::take(&mut self.replies).into_iter();
         let mut items_by_shard: SortedMap<_, _> =
-            items_by_shard.map(|(shard, (items, _))| (shard, items.into_iter())).collect();
+            replies.map(|(shard, reply)| (shard, reply.items.into_iter())).collect();
         let items = self.keys.iter().map(|key| {
             let shard_items = items_by_shard.get_mut(&shard_of(key, shard_count));
             shard_items.and_then(Iterator::next).unwrap_or_default()
         });
-        (items.collect(), is_locked)
+        Round { items: items.collect(), is_locked, generations }
     }
 }
 
@@ -380,7 +394,8 @@ impl Gateway {
                     ReadMode::FetchLockedValues(transaction) => {
                         ShardRequest::Seen { transaction, keys }
                     }
-                    _ => ShardRequest::Read { keys },
+                    ReadMode::RoundsWithGenerations => ShardRequest::ReadWithGeneration { keys },
+                    ReadMode::Rounds | ReadMode::LockKeys => ShardRequest::Read { keys },
                 };
                 let mut keys_by_shard = read.keys_by_shard(self.shard_count);
                 read.shard_count = keys_by_shard.len();
@@ -464,7 +479,10 @@ impl Gateway {
             None | Some(Err(_)) => return,
         };
         let is_final = match &reply {
-            Reply::Found { .. } | Reply::Committed { .. } | Reply::Page { .. } => true,
+            Reply::Found { .. }
+            | Reply::FoundInGeneration { .. }
+            | Reply::Committed { .. }
+            | Reply::Page { .. } => true,
             // A transaction's rejection is recorded in the log, and a lost cut stays lost.
             Reply::Refused { .. } => !matches!(call.task, Task::Read(_)),
             Reply::Conflict {} | Reply::Members { .. } | Reply::Working { .. } => false,
@@ -474,18 +492,13 @@ impl Gateway {
             return;
         }
         match (reply, &mut call.task) {
-            (Reply::Found { items, locked: is_locked }, Task::Read(read)) => {
-                read.replies.insert(shard, (items, is_locked));
-                // Other copies of this request need no reply any more.
-                call.outstanding_requests.retain(|id, asked_shard| {
-                    if *asked_shard == shard {
-                        self.call_numbers_by_request.remove(id);
-                    }
-                    *asked_shard != shard
-                });
-                if read.replies.len() >= read.shard_count {
-                    self.finish_round(now, call_number, out);
-                }
+            (Reply::Found { items, locked: is_locked }, Task::Read(_)) => {
+                let reply = Round { items, is_locked, generations: Vec::new() };
+                self.on_found(now, call_number, shard, reply, out);
+            }
+            (Reply::FoundInGeneration { items, locked: is_locked, generation }, Task::Read(_)) => {
+                let reply = Round { items, is_locked, generations: vec![generation] };
+                self.on_found(now, call_number, shard, reply, out);
             }
             // The commit point has passed: the decision is committed in the coordinating shard's
             // log.
@@ -545,6 +558,33 @@ impl Gateway {
         }
     }
 
+    /// Adds the reply of `shard` to the current round of a read.
+    fn on_found(
+        &mut self,
+        now: Time,
+        call_number: u64,
+        shard: NodeId,
+        reply: Round,
+        out: &mut GatewayOutput<'_>,
+    ) {
+        let Some(PendingCall { task: Task::Read(read), outstanding_requests, .. }) =
+            self.pending_calls.get_mut(&call_number)
+        else {
+            return;
+        };
+        read.replies.insert(shard, reply);
+        // Other copies of this request need no reply any more.
+        outstanding_requests.retain(|id, asked_shard| {
+            if *asked_shard == shard {
+                self.call_numbers_by_request.remove(id);
+            }
+            *asked_shard != shard
+        });
+        if read.replies.len() >= read.shard_count {
+            self.finish_round(now, call_number, out);
+        }
+    }
+
     /// Evaluates a read once all shards have replied in the current round.
     fn finish_round(&mut self, now: Time, call_number: u64, out: &mut GatewayOutput<'_>) {
         let Some(PendingCall { task: Task::Read(read), conflict_count, .. }) =
@@ -556,12 +596,14 @@ impl Gateway {
         // One round suffices for a single shard, or for values that were read under locks.
         // Otherwise two equal rounds prove that all values coexisted between them. A locked key may
         // be stale, because its transaction may already have committed.
-        let (items, is_locked) = read.finish_round(self.shard_count);
+        let round = read.finish_round(self.shard_count);
+        let is_locked = round.is_locked;
         let is_consistent = shard_count == 1
             || self.reads_once
             || matches!(read.mode, ReadMode::FetchLockedValues(_))
-            || read.previous_round.as_ref() == Some(&items);
+            || read.previous_round.as_ref() == Some(&round);
         if !is_locked && is_consistent {
+            let items = round.items;
             return self.respond_with_outcome(call_number, &Outcome::Values { items }, out);
         }
         if *conflict_count >= READ_CONFLICTS_MAX {
@@ -569,7 +611,12 @@ impl Gateway {
             return self.start_attempt(now, call_number, out);
         }
         let is_first_round = read.previous_round.is_none();
-        read.previous_round = (!is_locked).then_some(items);
+        let lacks_generations =
+            read.mode == ReadMode::Rounds && round.items.iter().any(|item| item.version.is_none());
+        if lacks_generations {
+            read.mode = ReadMode::RoundsWithGenerations;
+        }
+        read.previous_round = (!is_locked && !lacks_generations).then_some(round);
         match is_first_round && !is_locked {
             true => self.start_attempt(now, call_number, out),
             false => self.retry_after_conflict(now, call_number),

@@ -39,8 +39,16 @@ pub(super) struct Requester {
 struct PendingRead {
     requester: Requester,
     keys: Vec<Bytes>,
-    /// If set, return the values that this transaction read, instead of the current ones.
-    locking_transaction: Option<Transaction>,
+    kind: ReadKind,
+}
+
+/// What a read returns.
+#[derive(Clone, Copy, Debug)]
+enum ReadKind {
+    Current,
+    CurrentWithGeneration,
+    /// The values that this transaction read under its locks.
+    LockedBy(Transaction),
 }
 
 /// A pending request for the next page of a cut.
@@ -191,9 +199,14 @@ impl HostedShard {
                 let reply = Reply::working(self.pending_request_ids(requester.machine));
                 self.reply(requester, &reply, requests);
             }
-            Ok(ShardRequest::Read { keys }) => self.begin_read(requester, keys, None, requests),
+            Ok(ShardRequest::Read { keys }) => {
+                self.begin_read(requester, keys, ReadKind::Current, requests);
+            }
+            Ok(ShardRequest::ReadWithGeneration { keys }) => {
+                self.begin_read(requester, keys, ReadKind::CurrentWithGeneration, requests);
+            }
             Ok(ShardRequest::Seen { transaction, keys }) => {
-                self.begin_read(requester, keys, Some(transaction), requests);
+                self.begin_read(requester, keys, ReadKind::LockedBy(transaction), requests);
             }
             Ok(ShardRequest::Scan { cut, after: after_key, bytes: page_bytes_max }) => {
                 let page_bytes_max = self.read_bytes_max.min(page_bytes_max as usize);
@@ -240,9 +253,9 @@ impl HostedShard {
     /// absent here.
     fn is_misrouted(&self, request: &ShardRequest) -> bool {
         match request {
-            ShardRequest::Read { keys } | ShardRequest::Seen { keys, .. } => {
-                !keys.iter().all(|key| self.owns(key))
-            }
+            ShardRequest::Read { keys }
+            | ShardRequest::ReadWithGeneration { keys }
+            | ShardRequest::Seen { keys, .. } => !keys.iter().all(|key| self.owns(key)),
             // The shard of the first key coordinates, and routes the other steps itself.
             ShardRequest::Transact { steps, .. } => {
                 steps.first().is_some_and(|step| !self.owns(step.key()))
@@ -264,11 +277,11 @@ impl HostedShard {
         &mut self,
         requester: Requester,
         keys: Vec<Bytes>,
-        locking_transaction: Option<Transaction>,
+        kind: ReadKind,
         requests: &mut Vec<Request>,
     ) {
         let token = self.confirm_leadership(requests);
-        let read = PendingRead { requester, keys, locking_transaction };
+        let read = PendingRead { requester, keys, kind };
         self.reads.insert(token, read);
     }
 
@@ -553,15 +566,7 @@ impl HostedShard {
     /// made that request, and has seen all earlier commits.
     fn on_leadership_confirmed(&mut self, token: Token, requests: &mut Vec<Request>) {
         if let Some(read) = self.reads.remove(&token) {
-            let locked_values =
-                |transaction| Some((self.store.locked_values(transaction, &read.keys)?, false));
-            let items = match read.locking_transaction {
-                Some(transaction) => locked_values(transaction),
-                None => Some(self.store.read(&read.keys)),
-            };
-            let build_reply =
-                |(items, is_locked)| read_reply(items, is_locked, self.read_bytes_max);
-            let reply = items.map_or(Reply::Conflict {}, build_reply);
+            let reply = self.read_reply(&read);
             return self.reply(read.requester, &reply, requests);
         }
         if let Some(scan) = self.scans.remove(&token) {
@@ -583,13 +588,28 @@ impl HostedShard {
             self.coordinate(requester, request, requests);
         }
     }
-}
 
-/// Builds the reply to a read, or rejects it if it exceeds `bytes_max` bytes.
-fn read_reply(items: Vec<Item>, is_locked: bool, bytes_max: usize) -> Reply {
-    match items.iter().map(|item| item.encoded_len_max(&[])).sum::<usize>() > bytes_max {
-        true => Reply::Refused { reason: Bytes::from_static(refusal::TOO_LONG) },
-        false => Reply::Found { items, locked: is_locked },
+    /// Builds the reply to a read, or rejects the read if the reply would be too long.
+    fn read_reply(&self, read: &PendingRead) -> Reply {
+        let (items, locked) = match read.kind {
+            ReadKind::Current | ReadKind::CurrentWithGeneration => self.store.read(&read.keys),
+            ReadKind::LockedBy(transaction) => {
+                match self.store.locked_values(transaction, &read.keys) {
+                    Some(items) => (items, false),
+                    None => return Reply::Conflict {},
+                }
+            }
+        };
+        if items.iter().map(|item| item.encoded_len_max(&[])).sum::<usize>() > self.read_bytes_max {
+            return Reply::Refused { reason: Bytes::from_static(refusal::TOO_LONG) };
+        }
+        match read.kind {
+            ReadKind::Current | ReadKind::LockedBy(_) => Reply::Found { items, locked },
+            ReadKind::CurrentWithGeneration => {
+                let generation = (self.incarnation, self.store.generation());
+                Reply::FoundInGeneration { items, locked, generation }
+            }
+        }
     }
 }
 

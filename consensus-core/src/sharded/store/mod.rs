@@ -77,7 +77,7 @@ pub enum Step {
     Expect {
         /// The key.
         key: Bytes,
-        /// The version that was read; `None` if the key was never written.
+        /// The [version](Item::version) that was read.
         version: Option<Transaction>,
     },
     /// Locks the key until this transaction ends, without changing it.
@@ -92,7 +92,7 @@ pub enum Step {
         /// Its new value.
         value: Bytes,
     },
-    /// Remove a value.
+    /// Remove a key. It keeps a [version](Item::version) only for a short time.
     Delete {
         /// The key.
         key: Bytes,
@@ -179,7 +179,9 @@ impl Field for Step {
 /// A key's value as it was read.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Item {
-    /// The transaction that wrote it last; `None` if it was never written.
+    /// The transaction that wrote it last; `None` if it was never written, or if its deletion is
+    /// forgotten. A shard remembers a deletion for at least [`Limits::timeout`], unless its leader
+    /// changes.
     pub version: Option<Transaction>,
     /// Its value, if it has one.
     pub value: Option<Bytes>,
@@ -229,7 +231,8 @@ pub enum Outcome {
         /// The number of shards.
         shards: u32,
     },
-    /// The next keys of a scan, including deleted ones. Empty at the end of the shard.
+    /// The next keys of a scan. Empty at the end of the shard. A leader of release 0.1.4 includes
+    /// deleted keys, without a value.
     Page {
         /// Each key with its value.
         items: Vec<(Bytes, Item)>,

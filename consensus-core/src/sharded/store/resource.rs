@@ -1,6 +1,7 @@
 //! The keys of one shard: a participant's resource, in memory and rebuilt from the shard's log.
 
 mod checkpoint;
+mod deletions;
 
 use super::{Item, Limits, REPLY_OVERHEAD_BYTES, Step, cut::Cuts, hash, refusal};
 use crate::{
@@ -20,6 +21,7 @@ use alloc::{
     vec::Vec,
 };
 use bytes::{Bytes, BytesMut};
+use deletions::Deletions;
 
 /// Number of clients whose last call is remembered, as in a replicated log.
 const CLIENTS_MAX: usize = 100_000;
@@ -30,7 +32,7 @@ const WRITE_BYTES_MAX: usize = 8 << 20;
 /// them.
 const LOCKED_READS_MAX: usize = 256;
 const LOCKED_READ_BYTES_MAX: usize = 64 << 20;
-/// After this many bytes of log, a checkpoint is due however few commits there were.
+/// Once this many bytes are logged or obsolete, a checkpoint is due however few commits there were.
 const CHECKPOINT_BYTES: usize = 8 << 20;
 /// Roughly the log space that a commit takes in addition to its keys and values.
 const COMMIT_BYTES: usize = 128;
@@ -128,7 +130,9 @@ struct LockedRead {
 /// Locks are taken on key hashes. A hash collision only causes a spurious conflict.
 #[derive(Clone, Debug)]
 pub struct Store {
+    /// The keys that have a value.
     items: BTreeMap<Bytes, Item>,
+    deletions: Deletions,
     /// For deduplication: each client's last call that this shard coordinated, with its position in
     /// `eviction_order` and its result.
     last_calls: BTreeMap<ClientId, (u64, (Sequence, CallResult))>,
@@ -207,6 +211,7 @@ impl Store {
     pub fn new(limits: &Limits) -> Self {
         Self {
             items: BTreeMap::new(),
+            deletions: Deletions::new(limits.timeout),
             last_calls: BTreeMap::new(),
             in_flight: BTreeMap::new(),
             // Only the leader runs the policy. The log holds the resulting locks and writes.
@@ -242,8 +247,9 @@ impl Store {
         self.cuts_immediately = true;
     }
 
-    /// Advances the clock, and abandons cuts that have expired.
+    /// Advances the clock, and drops the cuts and deletions that have expired.
     pub(super) fn advance_clock(&mut self, now: Time, votes: &mut Votes) {
+        self.deletions.expire(now);
         if let Some(expired_cut) = self.cuts.expire(now) {
             self.in_flight.remove(&expired_cut);
             votes.push((expired_cut, lock_conflict_vote()));
@@ -281,11 +287,20 @@ impl Store {
         self.vote_on_verdicts(verdicts, votes);
     }
 
+    fn item(&self, key: &Bytes) -> Item {
+        let absent_item = || Item { version: self.deletions.version_of(key), value: None };
+        self.items.get(key).cloned().unwrap_or_else(absent_item)
+    }
+
+    /// See [`Deletions::generation`].
+    pub(super) const fn generation(&self) -> u64 {
+        self.deletions.generation()
+    }
+
     /// The values of `keys`, and whether any of them is locked.
     #[must_use]
     pub fn read(&self, keys: &[Bytes]) -> (Vec<Item>, bool) {
-        let items = keys.iter().map(|key| self.items.get(key));
-        let items = items.map(Option::<&Item>::cloned).map(Option::unwrap_or_default);
+        let items = keys.iter().map(|key| self.item(key));
         let is_locked = keys.iter().any(|key| self.locks.is_held(hash(key)));
         (items.collect(), is_locked)
     }
@@ -311,10 +326,7 @@ impl Store {
         if work.steps.is_empty() || !work.steps.iter().all(is_lock) {
             return;
         }
-        let items = work.steps.iter().map(|step| {
-            let item = self.items.get(step.key()).cloned();
-            (step.key().clone(), item.unwrap_or_default())
-        });
+        let items = work.steps.iter().map(|step| (step.key().clone(), self.item(step.key())));
         let items: BTreeMap<_, _> = items.collect();
         let values = items.values().filter_map(|item| item.value.as_ref());
         let value_bytes = values.map(Bytes::len).sum();
@@ -374,16 +386,15 @@ impl Store {
         let mut write_bytes = 0;
         for step in &work.steps {
             let key = step.key();
-            let item = || self.items.get(key);
             let entry_bytes =
                 |value: &Option<Bytes>| key.len() + value.as_ref().map_or(0, Bytes::len);
             let replaced_bytes = writes.get(key).map_or(0, entry_bytes);
-            let stored_value = || item().and_then(|item| item.value.clone());
+            let stored_value = || self.items.get(key).and_then(|item| item.value.clone());
             let mut take_current_value =
                 || writes.get_mut(key).map_or_else(stored_value, Option::take);
             let value = match step {
                 Step::Expect { version, .. } => {
-                    if item().and_then(|item| item.version) != *version {
+                    if self.item(key).version != *version {
                         return Err(refusal::CHANGED);
                     }
                     continue;
@@ -544,13 +555,19 @@ impl Resource for Store {
                 }
                 let existing_item = self.items.get_mut(&key);
                 self.cuts.save_before_write(&key, existing_item.as_deref());
+                if item.value.is_none() {
+                    let deleted_item = self.items.remove(&key);
+                    self.item_bytes -= deleted_item.map_or(0, |item| stored_bytes(&key, &item));
+                    self.deletions.record(&key, transaction);
+                    continue;
+                }
                 self.item_bytes += stored_bytes(&key, &item);
                 match existing_item {
                     Some(existing_item) => {
                         self.item_bytes -= stored_bytes(&key, existing_item);
                         *existing_item = item;
                     }
-                    // Copy the key too, which is never removed.
+                    // Copy the key too, which outlives its value.
                     None => drop(self.items.insert(Bytes::copy_from_slice(&key), item)),
                 }
             }
@@ -592,6 +609,14 @@ impl Resource for Store {
         });
         // Of equal keys, this keeps the last.
         self.items = items.collect();
+        // A checkpoint lists the keys that were deleted while it was encoded. Up to release 0.1.4,
+        // it lists all deleted keys.
+        self.items.retain(|key, item| {
+            if let Item { version: Some(version), value: None } = item {
+                self.deletions.record(key, *version);
+            }
+            item.value.is_some()
+        });
         let item_sizes = self.items.iter().map(|(key, item)| stored_bytes(key, item));
         self.item_bytes = item_sizes.sum();
         (self.last_calls, self.eviction_order) = (BTreeMap::new(), BTreeMap::new());

@@ -36,7 +36,8 @@ pub struct Limits {
     /// shards' first such checkpoints are staggered.
     pub checkpoint_every: usize,
     /// How long a machine retries a client's call. Default: 10 s, enough for many elections. A
-    /// [cut](super::Operation::Cut) holds a shard for at most half of this time.
+    /// [cut](super::Operation::Cut) holds a shard for at most half of this time, and a shard
+    /// remembers the [version](super::Item::version) of a deleted key for at least this time.
     pub timeout: Duration,
     /// Maximum number of bytes in one reply from a shard. Must exceed 64, and a value must be at
     /// least 64 bytes smaller. Default: 7 MiB, which fits a transport's largest message. Lowered

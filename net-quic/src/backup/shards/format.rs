@@ -24,8 +24,7 @@ pub(super) const MAGIC: [u8; 8] = *b"CSHARDBK";
 const VERSION: u32 = 1;
 const CHECKSUM_BYTES: usize = 8;
 
-/// Key-value pairs. A `None` value is a tombstone: transactions can tell a deleted key from one
-/// that was never written.
+/// Key-value pairs. A `None` value is a deleted key, which only backups up to release 0.1.4 list.
 pub(super) type Page = Vec<(Bytes, Option<Bytes>)>;
 
 fn checksum(digest: &Context) -> [u8; CHECKSUM_BYTES] {

@@ -163,8 +163,10 @@ impl<'a> CutReader<'a> {
             };
             if let Some((last_key, _)) = items.last() {
                 self.remaining_shards.push_back((shard, Some(last_key.clone())));
-                let page = items.into_iter().map(|(key, item)| (key, item.value));
-                return Ok(Some(page.collect()));
+                // A leader of release 0.1.4 also lists deleted keys.
+                let items = items.into_iter().filter(|(_, item)| item.value.is_some());
+                let page: Page = items.map(|(key, item)| (key, item.value)).collect();
+                return Ok(Some(page));
             }
         }
         Ok(None)

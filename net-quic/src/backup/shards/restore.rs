@@ -1,10 +1,6 @@
 //! Restores a shard backup into a new store, using transactions.
 
-use super::{
-    CutReader, ShardBackup, count_live_keys,
-    format::{Page, Reader},
-    io_error, retry_lost_cuts,
-};
+use super::{CutReader, ShardBackup, format::Reader, io_error, retry_lost_cuts};
 use crate::{
     Client, Session,
     backup::{BackupError, LEADER_TIMEOUT},
@@ -52,7 +48,7 @@ pub enum RestoreError {
 /// Keys buffered for one shard.
 #[derive(Default)]
 struct Batch {
-    page: Page,
+    steps: Vec<Step>,
     bytes: usize,
 }
 
@@ -75,14 +71,17 @@ impl ShardLoader<'_> {
                 break;
             };
             for (key, value) in page {
+                let Some(value) = value else {
+                    continue;
+                };
                 let batch = &mut batches[usize::from(shard_of(&key, shard_count).0 - 1)];
                 // 24 bytes allow for the key's lock and the length prefixes.
-                let entry_bytes = 24 + key.len() + value.as_ref().map_or(0, |value| value.len());
+                let entry_bytes = 24 + key.len() + value.len();
                 if batch.bytes + entry_bytes > BATCH_BYTES {
                     self.write(std::mem::take(batch)).await?;
                 }
                 batch.bytes += entry_bytes;
-                batch.page.push((key, value));
+                batch.steps.push(Step::Put { key, value });
             }
         }
         for batch in batches {
@@ -92,15 +91,11 @@ impl ShardLoader<'_> {
     }
 
     async fn write(&mut self, batch: Batch) -> Result<(), String> {
-        if batch.page.is_empty() {
+        let Batch { steps, .. } = batch;
+        if steps.is_empty() {
             return Ok(());
         }
-        let batch_key_count = count_live_keys(&batch.page);
-        let steps = batch.page.into_iter().map(|(key, value)| match value {
-            Some(value) => Step::Put { key, value },
-            None => Step::Delete { key },
-        });
-        let steps = steps.collect();
+        let batch_key_count = steps.len() as u64;
         let response = self.session.call(encode(&Operation::Transact { steps })).await;
         let response = response.map_err(|error| match error.is_unknown() {
             true => "no response in time".to_owned(),
@@ -118,7 +113,7 @@ impl ShardLoader<'_> {
 }
 
 impl Client {
-    /// Restores a shard backup into a running store that has never been written to. The store may
+    /// Restores a shard backup into a running store that has no keys. The store may
     /// have any number of shards. `progress` receives the number of keys written so far, out of
     /// [`ShardBackup::keys`].
     ///

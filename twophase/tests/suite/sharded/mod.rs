@@ -2,9 +2,11 @@
 
 mod cluster;
 mod cuts;
+mod deletions;
 mod example;
 mod interleavings;
 mod large_state;
+mod long_link;
 mod long_queue;
 mod machine;
 mod operator;

@@ -5,7 +5,8 @@
 //! reply by then has been lost, or its reply has. All calls share the probes of a shard.
 
 use super::{
-    Gateway, GatewayOutput, PendingCall, RESEND_TIMEOUT, Reply, ShardRequest, Task, coordinator_of,
+    Gateway, GatewayOutput, PendingCall, RESEND_TIMEOUT, ReadMode, Reply, ShardRequest, Task,
+    coordinator_of,
 };
 use crate::{NodeId, Time, Wire as _, kv::encode, sharded::Request};
 use alloc::{collections::VecDeque, vec::Vec};
@@ -176,7 +177,14 @@ impl Gateway {
             .map(|(call_number, _)| *call_number)
             .collect();
         for call_number in call_numbers {
-            self.send_requests(now, call_number, out);
+            match self.pending_calls.get_mut(&call_number).map(|call| &mut call.task) {
+                // A host of release 0.1.4 would ignore the request again. Locks need no generations.
+                Some(Task::Read(read)) if read.mode == ReadMode::RoundsWithGenerations => {
+                    read.mode = ReadMode::LockKeys;
+                    self.start_attempt(now, call_number, out);
+                }
+                _ => self.send_requests(now, call_number, out),
+            }
         }
     }
 }

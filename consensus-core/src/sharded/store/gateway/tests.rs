@@ -232,8 +232,9 @@ fn a_read_round_uses_the_first_reply_of_each_shard() {
     let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
     let mut out = GatewayOutput { requests: &mut requests, responses: &mut responses };
+    let item = Item { version: Some(TRANSACTION), value: None };
     let reply = || {
-        let items = vec![Item::default()];
+        let items = vec![item.clone()];
         encode(&Reply::Found { items, locked: false })
     };
     let mut now = Time::ZERO;
@@ -251,9 +252,58 @@ fn a_read_round_uses_the_first_reply_of_each_shard() {
         assert!(out.responses.is_empty(), "half of it is no answer");
         gateway.on_reply(now, second_request_id, Some(reply()), &mut out);
     }
-    let items = vec![Item::default(); 2];
+    let items = vec![item; 2];
     let outcome = encode(&Outcome::Values { items });
     assert_eq!(*out.responses, [(CallId(1), Answer::Done(outcome))]);
+}
+
+/// Starts a read whose first round finds keys without versions.
+fn gateway_reading_absent_keys(out: &mut GatewayOutput<'_>) -> Gateway {
+    let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
+    gateway.call(Time::ZERO, read_call(), out);
+    let reply = Reply::Found { items: vec![Item::default()], locked: false };
+    for (id, _) in shard_requests(out.requests) {
+        gateway.on_reply(Time::ZERO, id, Some(encode(&reply)), out);
+    }
+    gateway
+}
+
+/// Between two rounds, a key may have been written together with those of other shards, and deleted.
+#[test]
+fn rounds_without_versions_agree_only_if_no_deletion_was_forgotten_between_them() {
+    let (mut requests, mut responses) = (Vec::new(), Vec::new());
+    let mut out = GatewayOutput { requests: &mut requests, responses: &mut responses };
+    let mut gateway = gateway_reading_absent_keys(&mut out);
+    let mut now = Time::ZERO;
+    for generation in [(Boot(1), 0), (Boot(1), 1), (Boot(2), 1), (Boot(2), 1)] {
+        assert_eq!(*out.responses, []);
+        if out.requests.is_empty() {
+            now = gateway.next_deadline().expect("it tries again");
+            gateway.wake(now, &mut out);
+        }
+        for (id, request) in shard_requests(out.requests) {
+            assert!(matches!(request, ShardRequest::ReadWithGeneration { .. }));
+            let items = vec![Item::default()];
+            let reply = Reply::FoundInGeneration { items, locked: false, generation };
+            gateway.on_reply(now, id, Some(encode(&reply)), &mut out);
+        }
+    }
+    let outcome = encode(&Outcome::Values { items: vec![Item::default(); 2] });
+    assert_eq!(responses, [(CallId(1), Answer::Done(outcome))]);
+}
+
+#[test]
+fn a_read_takes_locks_if_a_host_reports_no_generation() {
+    let (mut requests, mut responses) = (Vec::new(), Vec::new());
+    let mut out = GatewayOutput { requests: &mut requests, responses: &mut responses };
+    let mut gateway = gateway_reading_absent_keys(&mut out);
+    out.requests.clear();
+    answer_probes(&mut gateway, &Reply::working(Vec::new()), &mut out);
+    let sent_requests = shard_requests(out.requests);
+    assert!(!sent_requests.is_empty());
+    assert!(
+        sent_requests.iter().all(|(_, request)| matches!(request, ShardRequest::Transact { .. }))
+    );
 }
 
 /// Each transaction stays in memory until its shards have replied.

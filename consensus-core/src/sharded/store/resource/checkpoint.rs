@@ -1,8 +1,8 @@
 //! Decides when a shard writes a checkpoint, and encodes it in steps while transactions commit.
 //!
 //! The items are encoded in key order. A commit to a key that is already encoded appends the item
-//! again. Every release restores the last occurrence of a key, so the result is the state at the
-//! final step.
+//! again, without a value if it is a deletion. Every release restores the last occurrence of a key,
+//! so the result is the state at the final step.
 
 use super::{CALL_BYTES, CHECKPOINT_BYTES, Item, Store};
 use crate::{Field as _, log::growth};
@@ -89,11 +89,11 @@ impl Store {
 
     /// Whether to begin a checkpoint, if this is number `shard` of `shard_count`.
     pub(in super::super) fn is_checkpoint_due(&self, shard: u16, shard_count: u16) -> bool {
-        let has_enough_commits = self.applied_transactions.len() >= self.commits_per_checkpoint
-            || self.bytes_since_checkpoint >= CHECKPOINT_BYTES;
         // A checkpoint frees only the log that later commits have made obsolete. While commits add
         // keys, it would be about as large as the log that it replaces.
         let (checkpoint_bytes, obsolete_bytes) = self.checkpoint_effect();
+        let has_enough_commits = self.applied_transactions.len() >= self.commits_per_checkpoint
+            || self.bytes_since_checkpoint.max(obsolete_bytes) >= CHECKPOINT_BYTES;
         let mut interval_bytes = growth::default_log_bytes_before_rewrite(checkpoint_bytes)
             .min(checkpoint_bytes.max(LONG_INTERVAL_BYTES));
         // A shard takes the most memory during a checkpoint, and evenly loaded shards would all

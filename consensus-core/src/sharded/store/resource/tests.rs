@@ -111,7 +111,7 @@ fn a_stored_item_does_not_pin_its_source_buffer() {
     commit(&mut store, 3);
     assert!(store.encode_checkpoint(usize::MAX).is_some());
     assert!(checkpoint.is_unique());
-    assert_eq!(restored_store.read(&keys), store.read(&keys));
+    assert!(restored_store.items == store.items);
 }
 
 /// A shard's writes form one record, which every replica holds in memory and every new leader
@@ -270,4 +270,60 @@ fn an_undecodable_checkpoint_is_reported_and_never_replaced() {
     assert!(restored_store.restore_failure().is_some());
     commit(&mut restored_store, 2);
     assert_eq!(restored_store.checkpoint(), None);
+}
+
+fn delete(store: &mut Store, sequence: u64, key: u64) {
+    let key = Bytes::copy_from_slice(&key.to_be_bytes());
+    let redo = prepare_steps(store, sequence, alloc::vec![Step::Delete { key }]);
+    store.commit(transaction(sequence), redo, &mut Votes::new());
+}
+
+#[test]
+fn a_key_that_is_deleted_during_a_checkpoint_is_not_restored() {
+    let mut store = empty_store(1);
+    (1..=10).for_each(|sequence| put(&mut store, sequence, sequence, 4_000));
+    assert_eq!(store.encode_checkpoint(20_000), None);
+    // Keys on both sides of the cursor, and the key at the cursor.
+    for key in [1, 2, 5, 9] {
+        delete(&mut store, 10 + key, key);
+    }
+    put(&mut store, 20, 2, 10);
+    let mut restored_store = empty_store(1);
+    restored_store.restore(store.encode_checkpoint(usize::MAX).expect("the last step"));
+    assert!(restored_store.items == store.items && store.items.len() == 7);
+    assert_eq!(restored_store.item_bytes, store.item_bytes);
+}
+
+#[test]
+fn the_deleted_keys_in_a_checkpoint_of_0_1_4_are_dropped() {
+    let old_checkpoint = b"\x02\x04gone\x01\x01\x01\x02\0\x03key\x01\x01\x01\x01\x01\x05value\0";
+    let mut store = empty_store(1);
+    store.restore(Bytes::from_static(old_checkpoint));
+    let deleted_item = Item { version: Some(transaction(2)), value: None };
+    assert_eq!(store.read(&["gone".into()]).0, [deleted_item]);
+    let checkpoint = store.encode_checkpoint(usize::MAX).expect("one step suffices");
+    assert_eq!(checkpoint, b"\x01\x03key\x01\x01\x01\x01\x01\x05value\0"[..]);
+}
+
+#[test]
+fn the_generation_changes_exactly_when_a_deletion_is_forgotten() {
+    let mut store = empty_store(1);
+    delete(&mut store, 1, 1);
+    let keys = [Bytes::copy_from_slice(&1_u64.to_be_bytes())];
+    let states = [1, 2, 3].map(|period_count| {
+        let now = Time::ZERO + Limits::default().timeout * period_count;
+        store.advance_clock(now, &mut Votes::new());
+        (store.read(&keys).0[0].version, store.generation())
+    });
+    assert_eq!(states, [(Some(transaction(1)), 0), (None, 1), (None, 1)]);
+}
+
+/// The last checkpoint holds the values, and deletions are too short to make the next one due.
+#[test]
+fn deleting_a_few_large_values_makes_a_checkpoint_due() {
+    let mut store = empty_store(4_096);
+    (1..=10).for_each(|key| put(&mut store, key, key, 1 << 20));
+    assert!(store.encode_checkpoint(usize::MAX).is_some());
+    (1..=10).for_each(|key| delete(&mut store, 10 + key, key));
+    assert!(store.checkpoint().is_some_and(|checkpoint| checkpoint.len() < 1_000));
 }
