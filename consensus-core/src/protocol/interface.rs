@@ -79,6 +79,17 @@ pub trait Protocol: Sized {
         let _ = idle_heartbeats;
     }
 
+    /// For a protocol that keeps whole copies of a state in its log: from now on, new copies may take
+    /// `room_bytes` in total. If `is_rewrite_due`, the protocol should also copy everything that it
+    /// needs, and then release all earlier records. Returns whether that begins in this batch.
+    ///
+    /// The driver repeats the call as the free space changes. The default does nothing.
+    #[doc(hidden)]
+    fn grant_disk_room(&mut self, room_bytes: u64, is_rewrite_due: bool) -> bool {
+        let _ = (room_bytes, is_rewrite_due);
+        false
+    }
+
     /// The current status, for operators. Cheap, and never waits for the disk.
     fn status(&self) -> Self::Status;
 }

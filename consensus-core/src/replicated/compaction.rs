@@ -17,6 +17,7 @@ use super::{
     COMPACT_EVERY_DEFAULT, NEGLIGIBLE_BYTES,
     host::{Host, LogAlgorithm},
     log::{Log, RecordBoundary},
+    room::Rewrite,
 };
 use crate::{Algorithm, Effects, Epoch, Index, Input, Lsn, Time, log::growth};
 
@@ -77,9 +78,9 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         }
     }
 
-    /// Takes a full snapshot, unless the newest snapshot covers all applied entries.
-    fn take_full_snapshot(&mut self, effects: &mut Effects<Self>) {
-        if self.can_snapshot(self.applied_index) {
+    /// Takes a full snapshot, unless the newest snapshot covers all applied entries, or it does not fit.
+    pub(super) fn take_full_snapshot(&mut self, effects: &mut Effects<Self>) {
+        if self.can_snapshot(self.applied_index) && self.take_disk_room(self.log.bytes() as u64) {
             self.bytes_since_snapshot = 0;
             self.snapshot_points.clear();
             self.take_snapshot(self.applied_index, self.applied_epoch, self.log.encode(), effects);
@@ -107,6 +108,10 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         release_before: Lsn,
         effects: &mut Effects<Self>,
     ) {
+        // A rewrite copies the state anyway.
+        if self.rewrite != Rewrite::Idle {
+            return self.step_group(now, Input::Reclaim(release_before), effects);
+        }
         let is_repeated_request =
             core::mem::replace(&mut self.last_reclaim_lsn, release_before) == release_before;
         // The request is repeated until it is fulfilled, and a copy for each could fill the disk.

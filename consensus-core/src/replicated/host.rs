@@ -9,6 +9,7 @@ use super::{
     inner::{FnMapping, NestedProtocol},
     log::Log,
     pieces::{PendingSnapshot, SnapshotAssembler},
+    room::Rewrite,
     run::Role,
     snapshot::{IncomingTransfer, OutgoingTransfer, Snapshot},
 };
@@ -79,6 +80,9 @@ pub(crate) struct Host<G: LogAlgorithm, P: Algorithm> {
     pub(super) last_reclaim_lsn: Lsn,
     /// Whether a reclaim request justifies writing a large snapshot.
     pub(crate) may_rewrite_snapshot: bool,
+    /// The bytes that new snapshots may take on the machine's disk.
+    pub(crate) disk_room_bytes: u64,
+    pub(super) rewrite: Rewrite,
     pub(super) role: Role<P>,
     /// The group's leader, as far as this replica knows.
     pub(crate) leader: Option<NodeId>,
@@ -191,7 +195,7 @@ impl<G: LogAlgorithm, P: Algorithm> Protocol for Host<G, P> {
                 self.last_batch_events.push(event);
             }
             self.end_hosted_batch(now, effects);
-            if self.group_requests.is_empty() {
+            if self.group_requests.is_empty() && !self.continue_rewrite(now, effects) {
                 break;
             }
             for request in core::mem::take(&mut self.group_requests) {
@@ -253,6 +257,8 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             snapshot_points: VecDeque::new(),
             last_reclaim_lsn: Lsn::ZERO,
             may_rewrite_snapshot: true,
+            disk_room_bytes: u64::MAX,
+            rewrite: Rewrite::Idle,
             role: Role::Idle,
             leader: None,
             is_transfer_pending: false,

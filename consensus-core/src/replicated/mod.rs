@@ -71,6 +71,7 @@ mod part;
 mod pieces;
 mod proposals;
 mod relay;
+mod room;
 mod rope;
 mod run;
 mod snapshot;

@@ -47,6 +47,10 @@ impl PendingSnapshot {
     pub(super) const fn new(manifest: Box<Manifest>, state: Rope, follow_up: FollowUp) -> Self {
         Self { manifest, state, follow_up, written_bytes: 0, written_lsns: None }
     }
+
+    pub(super) fn unwritten_bytes(&self) -> u64 {
+        (self.state.len() - self.written_bytes) as u64
+    }
 }
 
 fn piece_manifest(id: SnapshotId, offset: usize) -> Box<Manifest> {
@@ -68,6 +72,11 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
     ) {
         self.pending_snapshots.push_back(snapshot);
         self.write_snapshots(effects);
+    }
+
+    /// The room that the pending snapshots have yet to take.
+    pub(crate) fn unwritten_snapshot_bytes(&self) -> u64 {
+        self.pending_snapshots.iter().map(PendingSnapshot::unwritten_bytes).sum()
     }
 
     /// Whether this snapshot is being written.

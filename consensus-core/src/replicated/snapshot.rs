@@ -49,7 +49,7 @@ pub(super) struct Snapshot {
 /// An outgoing snapshot transfer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct OutgoingTransfer {
-    id: SnapshotId,
+    pub(super) id: SnapshotId,
     /// The offset of the last part sent; `None` before the first.
     last_sent_offset: Option<u64>,
     /// Bytes of the next part.
@@ -265,6 +265,10 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         if self.stored_snapshot(id).is_some() {
             return self.group_requests.push(Request::SnapshotReceived { from, manifest });
         }
+        // Without a response, the sender repeats only its inquiry.
+        if snapshot_bytes > self.disk_room_bytes {
+            return;
+        }
         let is_other_snapshot =
             |incoming_transfer: &IncomingTransfer| incoming_transfer.manifest.id != id;
         if offset == 0 && self.incoming_transfer.as_ref().is_none_or(is_other_snapshot) {
@@ -285,7 +289,9 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             let state = Bytes::from(state);
             // Once stored, an invalid snapshot would make `restore` panic at every start. The
             // sender's next inquiry restarts the transfer.
-            if Log::<P::Record>::decode(state.clone()).is_err() {
+            if Log::<P::Record>::decode(state.clone()).is_err()
+                || !self.take_disk_room(snapshot_bytes)
+            {
                 return;
             }
             let follow_up = FollowUp::ReportReceived(from);
@@ -334,7 +340,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         self.snapshots.iter().map(|snapshot| snapshot.lsn).min()
     }
 
-    /// Rewrites the snapshots whose records precede `before_lsn`.
+    /// Rewrites the snapshots whose records precede `before_lsn`, as far as they fit.
     pub(super) fn reclaim_snapshots(&mut self, before_lsn: Lsn, effects: &mut Effects<Self>) {
         let old_snapshots = self.snapshots.iter().filter(|snapshot| snapshot.lsn < before_lsn);
         let old_snapshots =
@@ -348,7 +354,9 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         };
         let rewrites: Vec<PendingSnapshot> = old_snapshots.map(to_rewrite).collect();
         for snapshot in rewrites {
-            self.store_snapshot(snapshot, effects);
+            if self.take_disk_room(snapshot.unwritten_bytes()) {
+                self.store_snapshot(snapshot, effects);
+            }
         }
     }
 }

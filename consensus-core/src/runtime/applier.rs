@@ -118,6 +118,7 @@ impl<A: Algorithm> ServiceRunner<A> {
         let (reports, is_snapshot_requested) =
             (snapshots.take_reports(), snapshots.take_snapshot_request());
         let is_compaction_due = snapshots.take_compaction_request();
+        self.service.set_lacks_headroom(snapshots.lacks_headroom());
         if let Some(interval_bytes) = snapshots.take_new_interval() {
             self.service.set_snapshot_bytes(interval_bytes);
         }

@@ -65,6 +65,8 @@ struct ReportsInner {
     is_snapshot_requested: AtomicBool,
     /// Whether the log is too long and needs compaction.
     is_compaction_requested: AtomicBool,
+    /// Whether writes are paused for lack of disk space.
+    lacks_headroom: AtomicBool,
     /// The size of the newest known snapshot in bytes, or zero if there is none.
     snapshot_bytes: AtomicU64,
     /// A new snapshot interval, in bytes of commands, that the service has not received yet.
@@ -101,6 +103,12 @@ impl SnapshotReports {
     pub(super) fn request_compaction(&self) {
         self.0.is_compaction_requested.store(true, SeqCst);
         self.wake();
+    }
+
+    pub(super) fn set_lacks_headroom(&self, lacks_headroom: bool) {
+        if self.0.lacks_headroom.swap(lacks_headroom, SeqCst) != lacks_headroom {
+            self.wake();
+        }
     }
 
     /// Records the size of the snapshot that was last stored or restored.
@@ -176,6 +184,10 @@ impl Snapshots {
     /// The new snapshot interval in bytes of commands, if it has changed since the last call.
     pub(super) fn take_new_interval(&self) -> Option<usize> {
         lock(&self.reports.0.new_interval_bytes).take()
+    }
+
+    pub(super) fn lacks_headroom(&self) -> bool {
+        self.reports.0.lacks_headroom.load(SeqCst)
     }
 
     /// Whether a snapshot has been requested since the last call.

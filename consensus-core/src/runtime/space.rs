@@ -5,7 +5,8 @@
 //! beyond all claims is the *headroom*. As it shrinks:
 //!
 //! 1. a group compacts early, once that frees more than the remaining headroom;
-//! 2. without headroom, writes are rejected as busy until a compaction has made room;
+//! 2. without headroom, writes are rejected as busy until a compaction has made room. If none does, a
+//!    machine with shards [rewrites its replicas](replicas);
 //! 3. once the margin is used up too, the disk is *overdrawn*: a follower stops reading its leader's
 //!    entries, an acceptor drops proposals, and a participant in atomic commit votes no;
 //! 4. if no compaction makes progress, the disk counts as full, and a leader hands over.
@@ -19,6 +20,7 @@ mod admission;
 mod budget;
 mod estimate;
 mod proposals;
+mod replicas;
 mod rewrite;
 
 pub(super) use admission::is_served_without_space;
@@ -38,6 +40,7 @@ use crate::{
 use budget::{AMPLE_HEADROOM_BYTES, Balance, Claim};
 use core::{mem, time::Duration};
 use proposals::UnappliedProposals;
+use replicas::ReplicaRewrites;
 
 /// The interval of a disk's checks while writes are paused. Its groups take turns.
 const PAUSED_CHECK_INTERVAL: Duration = Duration::from_millis(5);
@@ -78,6 +81,7 @@ pub(super) struct SpaceGuard {
     usage_at_compaction: Option<LogUsage>,
     /// The size of the checkpoints that were last requested.
     requested_checkpoint_bytes: u64,
+    replica_rewrites: ReplicaRewrites,
     /// The protocol's snapshot at the last check.
     snapshot: Option<SnapshotId>,
     /// Whether the next new snapshot is one that this guard has requested.
@@ -134,6 +138,15 @@ impl SpaceGuard {
             && log_range().is_none_or(|(base_index, commit_index)| commit_index > base_index)
     }
 
+    /// The room that the requested checkpoints will take once they are encoded and replicated. A retry
+    /// follows a time without progress, so they are complete or lost by then.
+    fn pending_checkpoint_bytes(&self, log_usage: LogUsage, is_retry: bool) -> u64 {
+        self.usage_at_compaction.filter(|_| !is_retry).map_or(0, |previous_usage| {
+            (previous_usage.allocated + self.requested_checkpoint_bytes)
+                .saturating_sub(log_usage.allocated)
+        })
+    }
+
     /// Whether to write the checkpoints of the shards hosted here, which take `state_bytes` bytes and make
     /// `obsolete_bytes` bytes unnecessary. The records of all local replicas take `live_bytes` bytes.
     fn is_checkpoint_due(
@@ -157,21 +170,14 @@ impl SpaceGuard {
             let other_shards_bytes = live_bytes.saturating_sub(state_bytes);
             state_bytes + other_shards_bytes + other_shards_bytes / CHECKPOINT_SLACK_DIVISOR
         };
-        // Requested checkpoints take their room only once they are encoded and replicated. A retry
-        // follows a time without progress, so they are complete or lost by then.
-        let pending_bytes =
-            self.usage_at_compaction.filter(|_| !is_retry).map_or(0, |previous_usage| {
-                (previous_usage.allocated + self.requested_checkpoint_bytes)
-                    .saturating_sub(log_usage.allocated)
-            });
+        let pending_bytes = self.pending_checkpoint_bytes(log_usage, is_retry);
         if state_bytes == 0
             || balance.free_bytes < pending_bytes + needed_bytes + log_usage.segment_bytes
         {
             return false;
         }
         if is_retry {
-            return obsolete_bytes > log_usage.segment_bytes
-                || log_usage.length() > live_bytes + idle_bytes;
+            return obsolete_bytes > 0;
         }
         // Assume the same share of obsolete records in the other machines' shards.
         let reclaimable_bytes = (u128::from(live_bytes) * u128::from(obsolete_bytes)
@@ -257,7 +263,10 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let reports = &self.record_writer.reports;
         let space_guard = &mut self.housekeeping.space;
         let Some(balance) = balance else {
-            *space_guard = SpaceGuard::default();
+            if mem::take(space_guard).is_active {
+                self.protocol.grant_disk_room(u64::MAX, false);
+                self.snapshot_reports.iter().for_each(|reports| reports.set_lacks_headroom(false));
+            }
             return;
         };
         space_guard.observe_snapshot(self.protocol.snapshot(), log_usage);
@@ -268,7 +277,6 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             / (4 * balance.group_count);
         space_guard.check_interval_bytes = (balance.headroom_bytes < AMPLE_HEADROOM_BYTES)
             .then_some(headroom_share_bytes.max(CHECK_INTERVAL_BYTES_MIN));
-        // A shard's checkpoint arrives in log messages, and an election may need them too.
         let is_follower = matches!(compaction, Some(Compaction::Snapshot { .. }))
             && self.protocol.leader().is_some_and(|leader| leader != self.outbound.node);
         // A participant in atomic commit keeps reading: it needs the outcomes, and classic 3PC would
@@ -304,14 +312,12 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                     log_range,
                 )
             }
-            Some(Compaction::Checkpoint { state_bytes, obsolete_bytes }) => space_guard
-                .is_checkpoint_due(
-                    (state_bytes, obsolete_bytes, live_bytes(&self.protocol)),
-                    log_usage,
-                    balance,
-                    is_retry,
-                ),
+            Some(Compaction::Checkpoint { state_bytes, obsolete_bytes }) => {
+                let sizes = (state_bytes, obsolete_bytes, live_bytes(&self.protocol));
+                self.make_room_for_shards(sizes, log_usage, balance, is_retry)
+            }
         };
+        let space_guard = &mut self.housekeeping.space;
         if is_compaction_due && let Some(snapshot_reports) = &self.snapshot_reports {
             (space_guard.usage_at_compaction, space_guard.has_requested_snapshot) =
                 (Some(log_usage), true);
@@ -326,6 +332,40 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             let reclaim_before = self.effects.last().next();
             self.protocol.handle(now, Input::Reclaim(reclaim_before), &mut self.effects);
         }
+    }
+
+    /// Tells the shards how much room they have, and rewrites their replicas if that is due. Returns
+    /// whether to write checkpoints instead. `sizes` are as in [`SpaceGuard::is_checkpoint_due`].
+    fn make_room_for_shards(
+        &mut self,
+        sizes: (u64, u64, u64),
+        log_usage: LogUsage,
+        balance: Balance,
+        is_retry: bool,
+    ) -> bool {
+        let (.., live_bytes) = sizes;
+        if let Some(snapshot_reports) = &self.snapshot_reports {
+            snapshot_reports.set_lacks_headroom(balance.is_paused);
+        }
+        let disk = &self.record_writer.disk;
+        let space_guard = &mut self.housekeeping.space;
+        let is_checkpoint_due = space_guard.is_checkpoint_due(sizes, log_usage, balance, is_retry);
+        let room_bytes = balance.free_bytes.saturating_sub(
+            disk.backlog() as u64
+                + space_guard.pending_checkpoint_bytes(log_usage, is_retry)
+                + log_usage.segment_bytes,
+        );
+        let rewrites = &mut space_guard.replica_rewrites;
+        rewrites.observe(log_usage, live_bytes, is_retry);
+        let is_rewrite_due =
+            is_retry && !is_checkpoint_due && rewrites.is_worthwhile(log_usage, live_bytes);
+        if self.protocol.grant_disk_room(room_bytes, is_rewrite_due) {
+            rewrites.on_start(log_usage, live_bytes);
+        }
+        // Entries would take the room of the copies. They wait at no other time, because they also
+        // carry the checkpoints that shorten the log, and an election may need them.
+        space_guard.rations_log_messages = rewrites.is_running && balance.is_paused;
+        is_checkpoint_due && !rewrites.is_running
     }
 }
 

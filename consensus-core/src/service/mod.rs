@@ -346,6 +346,15 @@ pub trait Service<P: Protocol> {
         self.wrapped()?.compaction()
     }
 
+    /// While the disk lacks headroom, a service that logs checkpoints begins one only when the driver
+    /// [asks for it](Self::shorten_log).
+    #[doc(hidden)]
+    fn set_lacks_headroom(&mut self, lacks_headroom: bool) {
+        if let Some(inner) = self.wrapped_mut() {
+            inner.set_lacks_headroom(lacks_headroom);
+        }
+    }
+
     /// Sets the number of applied command bytes after which a snapshot is taken. Zero disables
     /// automatic snapshots. Only for services that use snapshots.
     fn set_snapshot_bytes(&mut self, bytes: usize) {

@@ -21,6 +21,9 @@ use core::{fmt, ops::RangeInclusive, time::Duration};
 /// Marks an output that depends on no record, and so need not wait for the disk.
 pub(super) const NO_RECORD: Early = Early::Authority(Lsn::ZERO);
 
+/// A rewrite needs this fraction of its size in addition, because it leaves segments partly empty.
+const REWRITE_PADDING_DIVISOR: u64 = 8;
+
 /// A machine of a sharded cluster: replicas of groups of `G`, and nodes of the commit protocol `C`.
 ///
 /// To a driver, it is an ordinary [`Protocol`].
@@ -40,6 +43,8 @@ pub struct Sharded<G: LogAlgorithm, C: CommitAlgorithm> {
     /// The longest round trip to another machine. Zero if the driver measures none.
     pub(super) round_trip: Duration,
     pinned_log_tracker: PinnedLogTracker,
+    /// The bytes that new snapshots may take. Each replica borrows them while it runs.
+    disk_room_bytes: u64,
     /// The factor by which the groups' timeouts are scaled: see [`Self::update_timeout_factor`].
     timeout_factor: f64,
     /// The application waits for this machine to transfer all its leaderships.
@@ -164,6 +169,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
             reachability: SortedMap::new(),
             round_trip: Duration::ZERO,
             pinned_log_tracker,
+            disk_room_bytes: u64::MAX,
             timeout_factor: 1.0,
             is_transfer_pending: false,
             unresolved_disk: None,
@@ -202,7 +208,9 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
             let Some(host) = self.shards.get_mut(&shard) else {
                 continue;
             };
+            host.protocol.disk_room_bytes = self.disk_room_bytes;
             host.flush(now, &tag, effects);
+            self.disk_room_bytes = host.protocol.disk_room_bytes;
             let (incarnation, host_released_before) =
                 (host.protocol.hosted_incarnation(), host.released_before);
             let (latest_incarnation, _) = host.protocol.latest_incarnation;
@@ -244,6 +252,24 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
         }
     }
 
+    /// The log is deleted only from its start, so either all replicas are rewritten or none.
+    fn grant_disk_room(&mut self, room_bytes: u64, is_rewrite_due: bool) -> bool {
+        let (mut are_all_ready, mut needed_bytes) = (is_rewrite_due, 0);
+        self.disk_room_bytes = room_bytes;
+        for NestedProtocol { protocol: host, .. } in self.shards.values_mut() {
+            are_all_ready = are_all_ready && host.can_rewrite();
+            needed_bytes += host.snapshot_bytes() as u64;
+            self.disk_room_bytes =
+                self.disk_room_bytes.saturating_sub(host.unwritten_snapshot_bytes());
+        }
+        let begins_rewrite = are_all_ready
+            && needed_bytes + needed_bytes / REWRITE_PADDING_DIVISOR <= self.disk_room_bytes;
+        if begins_rewrite {
+            self.shards.values_mut().for_each(|host| host.protocol.begin_rewrite());
+        }
+        begins_rewrite
+    }
+
     fn status(&self) -> Self::Status {
         self.build_status(Protocol::status, Protocol::status)
     }
@@ -279,7 +305,9 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
     ) {
         let tag = self.tag(shard);
         if let Some(host) = self.shards.get_mut(&shard) {
+            host.protocol.disk_room_bytes = self.disk_room_bytes;
             host.handle(now, input, &tag, effects);
+            self.disk_room_bytes = host.protocol.disk_room_bytes;
             self.forward_shard_output(now, shard, effects);
         }
     }

@@ -54,6 +54,14 @@ fn shards_that_outgrow_their_volumes_keep_room() {
     }
 }
 
+/// Regression: the padding of many checkpoints made an idle store write them again at every retry.
+#[test]
+fn many_shards_come_to_rest_on_a_full_disk() {
+    let flags = "--algorithm twophase --shards 8 --faults enospc --first-seed 78100003 --seeds 1";
+    let runs = passing_runs_with_operations(20, flags);
+    assert!(runs[0]["checks"]["rests_on_a_full_disk"].as_u64() > Some(0));
+}
+
 /// Regression: large transfers pinned the log, and a participant accepted work without having room.
 #[test]
 fn participants_keep_room_and_can_settle_transactions() {

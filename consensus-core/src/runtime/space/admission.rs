@@ -42,7 +42,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     #[inline]
     pub(in crate::runtime) fn pauses_log_messages(&self) -> bool {
         self.housekeeping.space.rations_log_messages
-            && matches!(A::CONTRACT, Contract::ReplicatedLog)
+            && !matches!(A::CONTRACT, Contract::Register)
             && self.input.log_messages.front().is_some_and(|(_, bytes, message)| {
                 !matches!(self.protocol.disk_use(message), DiskUse::Negligible)
                     && !self.record_writer.reports.budget().can_overdraw(u64::from(*bytes))
@@ -63,7 +63,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     fn ration_log_messages(&mut self) -> usize {
         let budget = self.record_writer.reports.budget();
         let messages = &mut self.input.log_messages;
-        if matches!(A::CONTRACT, Contract::ReplicatedLog) {
+        if !matches!(A::CONTRACT, Contract::Register) {
             let batch = messages.iter().take(self.options.batch);
             return batch
                 .take_while(|(_, bytes, message)| {

@@ -99,6 +99,8 @@ pub(super) struct HostedShard {
     last_token: u64,
     retakes_locks: bool,
     now: Time,
+    /// Whether only the driver may begin a checkpoint, because it might not fit.
+    pub(super) lacks_headroom: bool,
     /// When to continue the checkpoint that is being encoded, if there is one.
     pub(super) next_checkpoint_step_at: Option<Time>,
 }
@@ -130,6 +132,7 @@ impl HostedShard {
             last_token: 0,
             retakes_locks: true,
             now: Time::ZERO,
+            lacks_headroom: false,
             next_checkpoint_step_at: None,
         };
         // The reply follows all recovery events, and so marks the end of recovery.
@@ -475,7 +478,9 @@ impl HostedShard {
         self.request(atomic_commit::Request::Done { transaction, kept }, requests);
         if self.next_checkpoint_step_at.is_some() {
             self.encode_checkpoint(0, requests);
-        } else if self.store.is_checkpoint_due(self.shard.0, self.shard_count) {
+        } else if !self.lacks_headroom
+            && self.store.is_checkpoint_due(self.shard.0, self.shard_count)
+        {
             self.checkpoint(self.now, requests);
         }
         self.submit_votes(votes, requests);

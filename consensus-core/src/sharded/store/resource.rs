@@ -614,9 +614,13 @@ impl Resource for Store {
         self.items.retain(|key, item| {
             if let Item { version: Some(version), value: None } = item {
                 self.deletions.record(key, *version);
+                // The next checkpoint drops it, like a commit since the last one.
+                self.bytes_since_checkpoint += stored_bytes(key, item);
             }
             item.value.is_some()
         });
+        self.last_checkpoint_bytes =
+            self.last_checkpoint_bytes.saturating_sub(self.bytes_since_checkpoint);
         let item_sizes = self.items.iter().map(|(key, item)| stored_bytes(key, item));
         self.item_bytes = item_sizes.sum();
         (self.last_calls, self.eviction_order) = (BTreeMap::new(), BTreeMap::new());

@@ -80,6 +80,7 @@ pub struct StoreService {
     membership_manager: Option<MembershipManager>,
     /// The operator's pending request to transfer leadership of all shards hosted here.
     pending_transfer: Option<CallId>,
+    lacks_headroom: bool,
     /// Set once a shard has failed to restore its checkpoint.
     failure: Option<String>,
     #[cfg(feature = "faults")]
@@ -98,6 +99,7 @@ impl StoreService {
             hosted_shards: SortedMap::new(),
             membership_manager: None,
             pending_transfer: None,
+            lacks_headroom: false,
             failure: None,
             #[cfg(feature = "faults")]
             fault: None,
@@ -210,6 +212,7 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
                     hosted_shard.filter(|hosted_shard| hosted_shard.incarnation == incarnation)
                 {
                     hosted_shard.advance_clock(now, &mut out.requests);
+                    hosted_shard.lacks_headroom = self.lacks_headroom;
                     hosted_shard.on_event(event, &mut out.requests);
                     if let Some(reason) = hosted_shard.restore_failure() {
                         self.failure = Some(format!("shard {shard}: {reason}"));
@@ -273,6 +276,10 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
         for hosted_shard in self.hosted_shards.values_mut() {
             hosted_shard.checkpoint(now, &mut out.requests);
         }
+    }
+
+    fn set_lacks_headroom(&mut self, lacks_headroom: bool) {
+        self.lacks_headroom = lacks_headroom;
     }
 
     fn compaction(&self) -> Option<Compaction> {

@@ -3,6 +3,7 @@
 mod cluster;
 mod cuts;
 mod deletions;
+mod disk_room;
 mod example;
 mod interleavings;
 mod large_state;

@@ -177,3 +177,39 @@ fn a_shard_rejects_keys_of_other_shards() {
         assert_eq!(*vote == Vote::No { reason }, is_foreign, "{vote:?}");
     }
 }
+
+#[test]
+fn without_headroom_a_checkpoint_waits_for_the_driver() {
+    let limits = Limits { checkpoint_every: 1, ..Limits::default() };
+    for lacks_headroom in [false, true] {
+        let mut hosted_shard =
+            HostedShard { store: Store::new(&limits), lacks_headroom, ..recovered_shard() };
+        let take_checkpoint_count = |requests: &mut Vec<Request>| {
+            let is_checkpoint = |request: &Request| {
+                matches!(
+                    request,
+                    Request::Node { request: atomic_commit::Request::Checkpoint { .. }, .. }
+                )
+            };
+            requests.drain(..).filter(is_checkpoint).count()
+        };
+        let mut requests = Vec::new();
+        let transaction = Transaction { coordinator: NodeId(1), boot: Boot(1), sequence: 1 };
+        let steps = alloc::vec![Step::Put { key: "key".into(), value: "value".into() }];
+        let work = Work { age: 0, call: None, steps, rejection: None }.encode();
+        hosted_shard.on_event(Event::Prepare { transaction, work }, &mut requests);
+        let Some(Request::Node {
+            request: atomic_commit::Request::Vote { vote: Vote::Yes { redo }, .. },
+            ..
+        }) = requests.pop()
+        else {
+            panic!("no yes vote");
+        };
+        hosted_shard.on_event(Event::Commit { transaction, redo }, &mut requests);
+        assert_eq!(take_checkpoint_count(&mut requests), usize::from(!lacks_headroom));
+        assert_eq!(hosted_shard.checkpoint_effect().1 > 0, lacks_headroom);
+        hosted_shard.checkpoint(Time::ZERO, &mut requests);
+        assert_eq!(take_checkpoint_count(&mut requests), 1);
+        assert_eq!(hosted_shard.checkpoint_effect().1, 0, "another checkpoint frees nothing");
+    }
+}

@@ -77,14 +77,19 @@ impl Encoder {
 }
 
 impl Store {
+    /// Whether a checkpoint would differ from the last one.
+    pub(super) const fn has_changed(&self) -> bool {
+        self.bytes_since_checkpoint > 0
+    }
+
     /// The size of a checkpoint that is taken now, and the bytes by which it shortens the log.
     pub(in super::super) fn checkpoint_effect(&self) -> (usize, usize) {
         let checkpoint_bytes = self.item_bytes + CALL_BYTES * self.last_calls.len();
-        (
-            checkpoint_bytes,
-            (self.last_checkpoint_bytes + self.bytes_since_checkpoint)
-                .saturating_sub(checkpoint_bytes),
-        )
+        let log_bytes = self.last_checkpoint_bytes + self.bytes_since_checkpoint;
+        // The size is an estimate, so the difference need not be zero for an unchanged store.
+        let obsolete_bytes =
+            if self.has_changed() { log_bytes.saturating_sub(checkpoint_bytes) } else { 0 };
+        (checkpoint_bytes, obsolete_bytes)
     }
 
     /// Whether to begin a checkpoint, if this is number `shard` of `shard_count`.

@@ -301,6 +301,7 @@ fn the_deleted_keys_in_a_checkpoint_of_0_1_4_are_dropped() {
     store.restore(Bytes::from_static(old_checkpoint));
     let deleted_item = Item { version: Some(transaction(2)), value: None };
     assert_eq!(store.read(&["gone".into()]).0, [deleted_item]);
+    assert!(store.has_changed());
     let checkpoint = store.encode_checkpoint(usize::MAX).expect("one step suffices");
     assert_eq!(checkpoint, b"\x01\x03key\x01\x01\x01\x01\x01\x05value\0"[..]);
 }
