@@ -1,5 +1,6 @@
 //! Runs a service and its pending calls, either on the pump's task or [on its own task](service_task).
 
+mod held_calls;
 mod pool;
 mod service_task;
 
@@ -7,6 +8,7 @@ pub(super) use pool::Pool;
 pub(super) use service_task::{ServiceChannel, run, run_on_blocking_threads};
 
 use super::{
+    call_admission::CallAdmission,
     clock::Clock,
     handle::{Calls, QueuedCall},
     node::NodeError,
@@ -45,6 +47,7 @@ pub(super) struct ServiceRunner<A: Algorithm> {
     outbox: Outbox<A>,
     /// The number of calls passed to the service that have no response yet.
     open_call_count: usize,
+    admission: CallAdmission,
     calls: Arc<Calls>,
     queued_calls: VecDeque<QueuedCall>,
     abandoned_calls: Vec<CallId>,
@@ -72,6 +75,7 @@ impl<A: Algorithm> ServiceRunner<A> {
             failure: None,
             outbox: Outbox::default(),
             open_call_count: 0,
+            admission: CallAdmission::new(),
             calls,
             queued_calls: VecDeque::new(),
             batch_calls_max: options.batch,
@@ -90,6 +94,7 @@ impl<A: Algorithm> ServiceRunner<A> {
         }
         !self.queued_calls.is_empty()
             || !self.abandoned_calls.is_empty()
+            || self.admission.has_next_call()
             || self.has_snapshot_reports()
     }
 
@@ -205,6 +210,9 @@ impl<A: Algorithm> ServiceRunner<A> {
         if !self.abandoned_calls.is_empty() {
             self.drop_abandoned_calls();
         }
+        if self.admission.held_count() > 0 {
+            self.handle_held_calls(now);
+        }
         for _ in 0..self.batch_calls_max {
             if prefetch::starts_batch(self.queued_calls.len()) {
                 let batch: [_; prefetch::BATCH_LEN] =
@@ -214,15 +222,17 @@ impl<A: Algorithm> ServiceRunner<A> {
             let Some(queued_call) = self.queued_calls.pop_front() else {
                 break;
             };
-            self.handle_call(now, queued_call);
+            self.handle_new_call(now, queued_call);
         }
         for id in self.abandoned_calls.drain(..) {
             if self.calls.release(id) {
                 self.open_call_count -= 1;
+                self.admission.on_ended(now, id, false);
                 self.service.abandon(now, id, &mut self.outbox);
             }
         }
         self.counters.calls_open.set(self.open_call_count as u64);
+        self.counters.calls_held.set(self.admission.held_count() as u64);
         let unsettled_count = self.service.unsettled();
         self.counters.unsettled.set(unsettled_count as u64);
     }
@@ -232,6 +242,10 @@ impl<A: Algorithm> ServiceRunner<A> {
     fn drop_abandoned_calls(&mut self) {
         let (abandoned_calls, calls) = (&mut self.abandoned_calls, &self.calls);
         abandoned_calls.sort_unstable();
+        // Their slots become free here, so the caller's `release` ignores them.
+        for id in self.admission.remove_held(|id, _| abandoned_calls.binary_search(&id).is_ok()) {
+            calls.release(id);
+        }
         self.queued_calls.retain(|queued_call| {
             match abandoned_calls.binary_search(&queued_call.call.id) {
                 Ok(position) => {
@@ -275,6 +289,9 @@ impl<A: Algorithm> ServiceRunner<A> {
         }
         self.open_call_count += 1;
         self.counters.calls.add(1);
+        if queued_call.options.deadline.is_some() {
+            self.admission.on_admitted(now, queued_call.call.id, queued_call.call.body.len());
+        }
         if let Some(request) = queued_call.manage_request {
             let id = queued_call.call.id;
             return self.service.manage(now, id, *request, &mut self.outbox);
@@ -362,11 +379,15 @@ impl<A: Algorithm> ServiceRunner<A> {
         }
     }
 
-    /// The earlier of the service's next wake-up and the end of the wait for more calls to batch.
+    /// The next wake-up of the service or of the held calls, or the end of the wait for more calls
+    /// to batch.
     pub(super) fn next_wake(&self) -> Option<Time> {
         let commit_delay_end = self.calls.commit_delay_end();
         let commit_delay_end = commit_delay_end.map(|end_instant| self.clock.time_of(end_instant));
-        [self.service.next_wake(), commit_delay_end].into_iter().flatten().min()
+        [self.service.next_wake(), self.admission.next_wake(), commit_delay_end]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// The service's own next wake-up.
@@ -399,11 +420,16 @@ impl<A: Algorithm> ServiceRunner<A> {
         }
         let (clock, counters, open_call_count) =
             (self.clock, &self.counters, &mut self.open_call_count);
-        // Read the clock at most once, and only if one of these calls is timed.
-        let mut now = None;
+        let admission = &mut self.admission;
+        // Read the clock at most once, and only if it is needed.
+        let admission_time = admission.has_open_calls().then(|| clock.now());
+        let mut now = admission_time;
         counters.answers.add(self.outbox.answers.len() as u64);
         let on_completed = |completion: CompletedCall| {
             *open_call_count -= 1;
+            if let Some(now) = admission_time {
+                admission.on_ended(now, completion.id, completion.has_result);
+            }
             if let Some(accepted_at) = completion.accepted_at {
                 let now = *now.get_or_insert_with(|| clock.now());
                 counters.total_count.add(1);
@@ -419,6 +445,9 @@ impl<A: Algorithm> ServiceRunner<A> {
             busy_count => counters.refused_busy.add_shared(busy_count as u64),
         }
         self.calls.deliver_responses(responses, &mut self.wakers, on_completed);
+        if let Some(now) = admission_time {
+            self.admission.on_batch_ended(now);
+        }
         self.counters.calls_open.set(self.open_call_count as u64);
     }
 }
@@ -500,6 +529,7 @@ pub fn set_aside<T>(job: impl FnOnce() -> T) -> T {
 
 impl<A: Algorithm> Drop for ServiceRunner<A> {
     fn drop(&mut self) {
+        self.reject_all_held(Refusal::ShuttingDown);
         self.calls.complete_all(mem::take(&mut self.queued_calls));
     }
 }

@@ -37,6 +37,33 @@ const RESPONSES_PER_LOCK: usize = 256;
 #[derive(Clone, Debug)]
 pub struct Handle(Arc<Calls>);
 
+/// What a node needs to know about a call to survive overload. See [`Handle::call_with`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct CallOptions {
+    /// When the caller stops waiting. Default: unknown.
+    pub deadline: Option<Instant>,
+    /// Identifies where the call comes from, such as a connection. The waiting calls of different
+    /// sources take turns. Default 0.
+    pub source: u64,
+}
+
+impl CallOptions {
+    /// Sets the deadline.
+    #[must_use]
+    pub const fn with_deadline(mut self, deadline: Instant) -> Self {
+        self.deadline = Some(deadline);
+        self
+    }
+
+    /// Sets the source.
+    #[must_use]
+    pub const fn with_source(mut self, source: u64) -> Self {
+        self.source = source;
+        self
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Calls {
     queue: Mutex<CallQueue>,
@@ -74,6 +101,7 @@ struct CallQueue {
 #[derive(Debug)]
 pub(super) struct QueuedCall {
     pub(super) call: Call,
+    pub(super) options: CallOptions,
     /// An operator's request, in place of the body.
     pub(super) manage_request: Option<Box<Manage>>,
     /// When it was accepted, for one call in [`CALLS_PER_LATENCY_SAMPLE`].
@@ -139,14 +167,31 @@ impl Handle {
     /// - [`Refusal::ShuttingDown`] if the node is stopping.
     #[inline]
     pub fn call(&self, client: ClientId, sequence: Sequence, body: Bytes) -> Reply {
-        self.submit(client, sequence, body, None)
+        self.call_with(client, sequence, body, CallOptions::default())
+    }
+
+    /// Like [`call`](Self::call), with options.
+    ///
+    /// A call with a deadline waits while the service has as much work as it can finish soon. If it
+    /// could then no longer finish in time, it is rejected with [`Refusal::Busy`] without being
+    /// executed. The deadline does not end a call that has reached the service.
+    #[inline]
+    pub fn call_with(
+        &self,
+        client: ClientId,
+        sequence: Sequence,
+        body: Bytes,
+        options: CallOptions,
+    ) -> Reply {
+        self.submit(client, sequence, body, options, None)
     }
 
     /// Submits an operator's request; see [`Service::manage`](crate::service::Service::manage). It
     /// is queued like a [`call`](Self::call), but even if the queue is full. A leadership transfer
     /// is accepted even on a full disk.
     pub fn manage(&self, request: Manage) -> Reply {
-        self.submit(ClientId(0), Sequence(0), Bytes::new(), Some(Box::new(request)))
+        let options = CallOptions::default();
+        self.submit(ClientId(0), Sequence(0), Bytes::new(), options, Some(Box::new(request)))
     }
 
     // Out of line, the call and its reply are copied through the stack in pieces, which stalls.
@@ -156,6 +201,7 @@ impl Handle {
         client: ClientId,
         sequence: Sequence,
         body: Bytes,
+        options: CallOptions,
         manage_request: Option<Box<Manage>>,
     ) -> Reply {
         let mut queue = lock(&self.0.queue);
@@ -182,7 +228,7 @@ impl Handle {
         // overload.
         let priority_position =
             manage_request.as_ref().map(|_| queue.calls.len().min(FULL_BATCH_CALL_COUNT));
-        let queued_call = QueuedCall { call, manage_request, accepted_at };
+        let queued_call = QueuedCall { call, options, manage_request, accepted_at };
         match priority_position {
             Some(priority_position) => queue.calls.insert(priority_position, queued_call),
             None => queue.calls.push_back(queued_call),
@@ -200,6 +246,14 @@ impl Calls {
     /// Reports of the node's disk.
     pub(super) fn reports(&self) -> &Reports {
         &self.reports
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        lock(&self.queue).is_stopped
+    }
+
+    pub(super) const fn queued_bytes_max(&self) -> usize {
+        self.queued_bytes_max
     }
 
     pub(super) fn open_limit(&self) -> usize {

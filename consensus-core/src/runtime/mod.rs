@@ -41,6 +41,7 @@
 
 mod applier;
 mod awake;
+mod call_admission;
 mod catch_up;
 mod clock;
 mod closing;
@@ -87,7 +88,7 @@ pub use closing::close_aside;
 #[allow(deprecated)]
 pub use compat::{start_among, start_resting, start_with};
 pub use emulated_latency::{Distances, distant_cluster};
-pub use handle::{Handle, Reply};
+pub use handle::{CallOptions, Handle, Reply};
 pub use in_process::{Peers, cluster, parts};
 pub use inbox::{Inbox, Stopped};
 pub use members::{ManageError, Management, until_known};

@@ -36,6 +36,9 @@ enum SlotState {
 /// The data returned when a call completes.
 #[derive(Debug)]
 pub(super) struct CompletedCall {
+    pub(super) id: CallId,
+    /// Whether the call was executed, and not rejected or left with an unknown outcome.
+    pub(super) has_result: bool,
     pub(super) waker: Option<Waker>,
     /// When the call was accepted, if it is timed.
     pub(super) accepted_at: Option<Instant>,
@@ -112,16 +115,21 @@ impl PendingCalls {
     #[inline]
     pub(super) fn complete(&mut self, id: CallId, response: Answer) -> Option<CompletedCall> {
         let slot = self.slot(id)?;
+        let has_result = matches!(response, Answer::Done(_));
         match &mut slot.state {
             SlotState::Waiting(waker) => {
-                let completion =
-                    CompletedCall { waker: waker.take(), accepted_at: slot.accepted_at };
+                let completion = CompletedCall {
+                    id,
+                    has_result,
+                    waker: waker.take(),
+                    accepted_at: slot.accepted_at,
+                };
                 slot.state = SlotState::Completed(response);
                 Some(completion)
             }
             SlotState::Abandoned => {
                 self.free_slot(id);
-                Some(CompletedCall { waker: None, accepted_at: None })
+                Some(CompletedCall { id, has_result, waker: None, accepted_at: None })
             }
             SlotState::Completed(_) | SlotState::Free => None,
         }
@@ -148,7 +156,7 @@ impl PendingCalls {
     }
 }
 
-const fn slot_index(id: CallId) -> u32 {
+pub(super) const fn slot_index(id: CallId) -> u32 {
     id.0 as u32
 }
 

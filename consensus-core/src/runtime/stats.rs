@@ -93,6 +93,10 @@ counters! {
     answers,
     /// Calls rejected because a limit was reached.
     refused_busy,
+    /// Of those, the calls that an overloaded node could not have finished before their deadline.
+    refused_late,
+    /// Calls currently waiting to be passed to an overloaded service.
+    calls_held,
     /// Calls currently pending in the service.
     calls_open,
     /// Bytes currently queued for the disk.

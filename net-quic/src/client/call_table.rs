@@ -14,6 +14,7 @@ use std::{
     collections::VecDeque,
     mem,
     task::{Poll, Waker},
+    time::Duration,
 };
 use tokio::time::Instant;
 
@@ -43,7 +44,7 @@ pub(super) struct Routing {
 
 #[derive(Debug)]
 enum Stage {
-    Unsent { request: ClientRequest, deadline: Instant },
+    Unsent { request: ClientRequest, queued_at: Instant, deadline: Instant },
     Sent,
     Ended(CallResult),
 }
@@ -95,6 +96,10 @@ pub(super) struct CallTable {
     send_order: VecDeque<u64>,
     /// The last [open write](Call::as_open_write) that ended without a response, until one arrives.
     abandoned_write: Option<(u64, GroupId)>,
+    /// The one call whose latency is being measured, and when it was sent.
+    timed_call: Option<(u64, Instant)>,
+    /// The last time from sending a call to its result.
+    latency: Duration,
 }
 
 impl CallTable {
@@ -126,7 +131,8 @@ impl CallTable {
         });
         self.last_serial = self.last_serial.checked_add(1).unwrap_or(1);
         let id = ((index as u64) << SERIAL_BITS) | u64::from(self.last_serial);
-        let stage = Stage::Unsent { request: build_request(id), deadline };
+        let queued_at = routing.map_or_else(Instant::now, |routing| routing.started_at);
+        let stage = Stage::Unsent { request: build_request(id), queued_at, deadline };
         self.slots[index] = Some(Call { id, stage, routing, waker: None });
         self.send_order.push_back(id);
         id
@@ -145,8 +151,9 @@ impl CallTable {
         self.waiting_call(id).is_some()
     }
 
-    /// Takes the oldest unsent request that has not expired. Its call counts as sent from now on.
-    pub(super) fn next_request(&mut self, now: Instant) -> Option<(u64, ClientRequest)> {
+    /// Takes the oldest unsent request that can still finish in time, and returns it with its ID and
+    /// the time that it has left. Its call counts as sent from now on.
+    pub(super) fn next_request(&mut self, now: Instant) -> Option<(u64, ClientRequest, Duration)> {
         if starts_batch(self.send_order.len()) {
             for call in self.send_order.range(..BATCH_LEN).filter_map(|id| self.call_in_slot(*id)) {
                 if let Stage::Unsent { request: ClientRequest::Call { body, .. }, .. } = &call.stage
@@ -155,13 +162,20 @@ impl CallTable {
                 }
             }
         }
+        let timed_call_age = self.timed_call.map(|(_, sent_at)| now - sent_at);
+        let time_needed = self.latency.max(timed_call_age.unwrap_or_default()) * 3 / 2;
         while let Some(id) = self.send_order.pop_front() {
             if let Some(call) = self.waiting_call(id)
-                && let Stage::Unsent { request, deadline } =
+                && let Stage::Unsent { request, queued_at, deadline } =
                     mem::replace(&mut call.stage, Stage::Sent)
             {
-                if now <= deadline {
-                    return Some((id, request));
+                // On an overloaded link the oldest call is always about to expire, so sending it would
+                // make every response late. The estimate may be wrong, so it rejects no call that has
+                // waited for less than a fifth of its timeout.
+                let time_left = deadline - now;
+                if now <= deadline && time_left >= time_needed.min(4 * (now - queued_at)) {
+                    self.timed_call.get_or_insert((id, now));
+                    return Some((id, request, time_left));
                 }
                 call.end(Ok(busy(id)));
             }
@@ -171,6 +185,11 @@ impl CallTable {
 
     /// Stores a call's result and wakes its caller, unless the call has ended.
     pub(super) fn complete(&mut self, id: u64, result: CallResult) {
+        if let Some((_, sent_at)) = self.timed_call.take_if(|(timed_id, _)| *timed_id == id)
+            && matches!(result, Ok(ClientResponse::Done { .. }))
+        {
+            self.latency = sent_at.elapsed();
+        }
         match self.waiting_call(id) {
             Some(call) => call.end(result),
             None => self.on_late_response(id),
@@ -190,6 +209,7 @@ impl CallTable {
     /// Records that the node has responded to a call that has ended.
     pub(super) fn on_late_response(&mut self, id: u64) {
         self.abandoned_write.take_if(|(write_id, _)| *write_id == id);
+        self.timed_call.take_if(|(timed_id, _)| *timed_id == id);
     }
 
     /// Removes the call if it has a result.
@@ -245,7 +265,6 @@ impl CallTable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     fn insert(table: &mut CallTable, deadline: Instant) -> u64 {
         table.insert(|id| ClientRequest::Inspect { id }, deadline, None)
@@ -275,6 +294,20 @@ mod tests {
         assert_eq!(table.poll(id, Waker::noop()), Poll::Ready(Ok(busy(id))));
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn a_call_that_has_waited_is_sent_only_if_it_can_finish() {
+        let mut table = CallTable::default();
+        let start = Instant::now();
+        let [first, late, patient] = [9_000, 1_100, 1_900]
+            .map(|millis| insert(&mut table, start + Duration::from_millis(millis)));
+        assert!(table.next_request(start).is_some());
+        tokio::time::advance(Duration::from_millis(300)).await;
+        table.complete(first, Ok(ClientResponse::Done { id: first, result: Default::default() }));
+        let request = table.next_request(start + Duration::from_secs(1));
+        assert_eq!(request.map(|(id, ..)| id), Some(patient));
+        assert_eq!(table.remove(late), Ok(busy(late)));
+    }
+
     #[test]
     fn cancelled_calls_do_not_accumulate_while_nothing_is_sent() {
         let mut table = CallTable::default();
@@ -285,7 +318,7 @@ mod tests {
             assert_eq!(table.remove(id), Ok(busy(id)));
         }
         assert!(table.slots.len() == 2 && table.send_order.len() <= 5);
-        assert_eq!(table.next_request(now).map(|(id, _)| id), Some(waiting));
+        assert_eq!(table.next_request(now).map(|(id, ..)| id), Some(waiting));
         assert_eq!(table.next_request(now), None);
     }
 }

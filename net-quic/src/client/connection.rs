@@ -6,7 +6,7 @@ use crate::client::directory::Directory;
 use crate::client::liveness::{Monitor, Prober};
 use crate::client::watcher::Watcher;
 use crate::error::CallError;
-use crate::transport::call::{ClientRequest, ClientResponse, GROUPS_SINCE};
+use crate::transport::call::{ClientRequest, ClientResponse, GROUPS_SINCE, TIMING_SINCE};
 use crate::transport::close;
 use crate::transport::config::Limits;
 use crate::transport::deadline;
@@ -15,6 +15,7 @@ use crate::transport::handshake::{CloseReason, EstablishedConnection};
 use crate::transport::responses::ResponseAssembler;
 use crate::transport::send_queue::{PushResult, SendQueue};
 use crate::transport::stats::Counter;
+use crate::transport::timing::Timing;
 use consensus_core::{GroupId, NodeId, Wire, prefetch, sorted::SortedMap};
 use quinn::Connection;
 use std::{
@@ -43,6 +44,8 @@ const UNUSED_TIMEOUT: Duration = Duration::from_secs(60);
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Requests go to the stream in batches of about this size, after which they cannot be taken back.
 const BATCH_BYTES: usize = 64 << 10;
+/// A node counts as overloaded for this long after a rejection.
+const OVERLOAD_MEMORY: Duration = Duration::from_secs(2);
 /// Minimum interval between leader queries to one node about the same group.
 const LEADER_QUERY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -71,6 +74,8 @@ pub(crate) struct ClientConnection {
     started_at: Instant,
     /// When the node last served a call as leader, in microseconds since `started_at`.
     last_response_us: AtomicU64,
+    /// When a call was last rejected as busy while the node served others, in the same unit.
+    last_overload_us: AtomicU64,
     pub(super) liveness: Monitor,
     /// When the node was last asked to report each group's leader.
     last_leader_queries: Mutex<SortedMap<GroupId, Instant>>,
@@ -150,6 +155,7 @@ impl ClientConnection {
             is_used: AtomicBool::new(false),
             started_at: Instant::now(),
             last_response_us: AtomicU64::new(0),
+            last_overload_us: AtomicU64::new(0),
             liveness: Monitor::new(),
             last_leader_queries: Mutex::default(),
         });
@@ -235,6 +241,16 @@ impl ClientConnection {
         let threshold = self.started_at.elapsed().saturating_sub(sent_at.elapsed() / 2);
         let last_response_us = self.last_response_us.load(Relaxed);
         last_response_us > 0 && Duration::from_micros(last_response_us) >= threshold
+    }
+
+    /// Records that the node is serving, but has no time for all calls.
+    pub(super) fn note_overload(&self) {
+        self.last_overload_us.store(self.started_at.elapsed().as_micros() as u64, Relaxed);
+    }
+
+    pub(super) fn is_overloaded(&self) -> bool {
+        let last_overload = Duration::from_micros(self.last_overload_us.load(Relaxed));
+        !last_overload.is_zero() && self.started_at.elapsed() < last_overload + OVERLOAD_MEMORY
     }
 
     fn can_address(&self, group: GroupId) -> bool {
@@ -323,10 +339,18 @@ impl ClientConnection {
     /// Moves the oldest unsent requests to the queue. Returns whether there were any.
     fn fill_batch(&self, calls: &mut CallTable) -> bool {
         let now = Instant::now();
+        let sent_ms = (now - self.started_at).as_millis() as u64;
+        let mut round_trip = None;
         let mut batch_bytes = 0;
         while batch_bytes < BATCH_BYTES
-            && let Some((id, request)) = calls.next_request(now)
+            && let Some((id, mut request, time_left)) = calls.next_request(now)
         {
+            if self.version >= TIMING_SINCE {
+                let round_trip = *round_trip.get_or_insert_with(|| self.round_trip());
+                let timeout_ms = time_left.saturating_sub(round_trip).as_millis();
+                let timeout_ms = u32::try_from(timeout_ms).unwrap_or(u32::MAX);
+                request.set_timing(Timing { sent_ms, timeout_ms });
+            }
             match self.push(&request) {
                 PushResult::Queued { bytes, .. } => batch_bytes += bytes,
                 PushResult::Closed => calls.complete(id, Err(not_sent(self.node))),

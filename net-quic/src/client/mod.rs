@@ -216,8 +216,8 @@ impl Client {
     /// Sends a call to the leader. Follows redirects, and tries the next node as long as the call
     /// was definitely not executed. Never retries a call that may have been executed:
     /// [`CallError::is_unknown`] is then true, and the caller may retry with the same sequence
-    /// number only if the service keeps sessions. A call that expires while it waits behind other
-    /// requests is never sent, and is rejected as [`Busy`](Refusal::Busy).
+    /// number only if the service keeps sessions. A call that waits behind others, here or at an
+    /// overloaded node, is rejected as [`Busy`](Refusal::Busy) when it can no longer finish in time.
     ///
     /// This is meant for custom services. Call a replicated state machine through a
     /// [`session`](Self::session), which chooses the client ID and sequence number. The state
@@ -244,6 +244,12 @@ impl Client {
     /// Whether a node has reported a leader, which means that it will also report the next one.
     pub(crate) fn receives_leader_updates(&self) -> bool {
         self.leader.has_epoch()
+    }
+
+    /// Whether the current node has lately rejected some calls as busy, and served others.
+    pub(crate) fn is_overloaded(&self) -> bool {
+        let connection = self.current_node().and_then(|node| self.connection(node));
+        connection.is_some_and(|connection| connection.is_overloaded())
     }
 
     /// The round-trip time to the current node, or zero if there is no connection.

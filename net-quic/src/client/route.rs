@@ -354,9 +354,14 @@ impl Client {
         let started_at = routing.started_at;
         let should_leave = match result {
             // A node that has lost its quorum also reports busy, because all its calls are stuck.
-            Ok(Answer::Refused(Refusal::Busy)) => !connection.has_responded_recently(
-                started_at.checked_sub(BUSY_PROGRESS_WINDOW).unwrap_or(started_at),
-            ),
+            Ok(Answer::Refused(Refusal::Busy)) => {
+                let since = started_at.checked_sub(BUSY_PROGRESS_WINDOW).unwrap_or(started_at);
+                let is_serving = connection.has_responded_recently(since);
+                if is_serving {
+                    connection.note_overload();
+                }
+                !is_serving
+            }
             // A node reports a full disk before it checks for leadership, and another may have space.
             Ok(Answer::Refused(Refusal::DiskFull)) => true,
             // Stay with a leader that is only slow: being redirected back by the other nodes would

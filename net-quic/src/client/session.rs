@@ -13,7 +13,7 @@ use consensus_core::{
 };
 use rand::RngExt as _;
 use std::{io, time::Duration};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 
 /// Timeout of one attempt, after which another node is tried.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(700);
@@ -71,7 +71,8 @@ pub struct SessionOptions {
     /// the default, means 5 s, because nodes report a new leader immediately, or 700 ms with older
     /// nodes that do not.
     ///
-    /// The wait is also 700 ms while no node has reported an elected leader. It doubles after each
+    /// The wait is also 700 ms while no node has reported an elected leader, unless the node is
+    /// overloaded. It doubles after each
     /// attempt without a response, and ends early when another node reports a new leader.
     pub attempt: Option<Duration>,
 }
@@ -320,9 +321,11 @@ impl Session {
                 return Err(SessionError::Unknown);
             }
             let attempt_timeout = self.attempt_timeout.unwrap_or_else(|| {
-                match self.client.receives_leader_updates() {
-                    true => ATTEMPT_TIMEOUT_WITH_LEADER_REPORTS,
-                    false => ATTEMPT_TIMEOUT,
+                // An overloaded node is late, not failed, and another attempt would add to its load.
+                if self.client.receives_leader_updates() || self.client.is_overloaded() {
+                    ATTEMPT_TIMEOUT_WITH_LEADER_REPORTS
+                } else {
+                    ATTEMPT_TIMEOUT
                 }
             });
             let timeout = if !self.deduplicates || time_remaining <= attempt_timeout {
@@ -352,7 +355,16 @@ impl Session {
                 Ok(Answer::Refused(refusal)) if is_transient(refusal) => {
                     last_error = SessionError::Refused(refusal);
                     if matches!(refusal, Refusal::Busy | Refusal::DiskFull) {
-                        retry_delay = next_backoff();
+                        // A node that has held the call is overloaded, and an early retry would only
+                        // send the command again.
+                        let time_left = deadline.saturating_duration_since(Instant::now());
+                        let held_for =
+                            time_remaining.saturating_sub(time_left).min(RETRY_DELAY_MAX);
+                        retry_delay = next_backoff().max(held_for);
+                        // An attempt that ends at the deadline would make the outcome unknown.
+                        if time_left < retry_delay + held_for.max(RETRY_DELAY) {
+                            retry_delay = time_left;
+                        }
                     }
                 }
                 // An earlier attempt may still be executed, so this rejection is not final. The
@@ -392,7 +404,7 @@ impl Session {
                 }
                 Err(error) => last_error = SessionError::Unreachable(error),
             }
-            sleep(retry_delay.min(time_remaining)).await;
+            sleep_until(deadline.min(Instant::now() + retry_delay)).await;
         }
     }
 }

@@ -76,6 +76,16 @@ impl ReplicaGateway {
 
 impl Gateway for ReplicaGateway {
     async fn call(&self, client: ClientId, sequence: Sequence, body: Bytes) -> Answer {
+        self.call_with(client, sequence, body, runtime::CallOptions::default()).await
+    }
+
+    async fn call_with(
+        &self,
+        client: ClientId,
+        sequence: Sequence,
+        body: Bytes,
+        options: runtime::CallOptions,
+    ) -> Answer {
         let isolation = &self.participation.isolation;
         let kind = isolation.kind_of(sequence, &body);
         // Boxed, so that the future of every request stays small.
@@ -87,7 +97,7 @@ impl Gateway for ReplicaGateway {
         let request_trace = trace::RequestTrace::begin(self.group, client, sequence, body.len());
         #[cfg(feature = "monitor")]
         let started_at = self.durations.begin();
-        let reply = self.handle.call(client, sequence, body);
+        let reply = self.handle.call_with(client, sequence, body, options);
         let response = if isolation.is_enabled() {
             isolation.finish_call(kind, reply).await
         } else {

@@ -85,6 +85,8 @@ pub(super) struct Network {
     ports_assigned: u16,
     /// Bytes per second between any two machines, in each direction.
     pub(super) bytes_per_second: Option<NonZeroU64>,
+    /// Whether the links of the test's machine are exempt from that limit.
+    pub(super) has_unlimited_clients: bool,
     /// When each link will have sent the packets in its queue.
     busy_until: BTreeMap<(IpAddr, IpAddr), Duration>,
     /// The active rules, each with the ID of its fault.
@@ -117,7 +119,9 @@ impl Network {
             }
         }
         let (from, to) = (packet.from, packet.to);
-        if let Some(bytes_per_second) = self.bytes_per_second {
+        let is_exempt =
+            self.has_unlimited_clients && [source, target].contains(&Some(TEST_MACHINE));
+        if let Some(bytes_per_second) = self.bytes_per_second.filter(|_| !is_exempt) {
             let busy_until = self.busy_until.entry((from.ip(), to.ip())).or_default();
             let queue_delay = busy_until.saturating_sub(state.elapsed());
             if queue_delay > LINK_QUEUE_DELAY_MAX {

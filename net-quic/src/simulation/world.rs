@@ -138,6 +138,12 @@ impl World {
         lock(&self.0.state.network).bytes_per_second = bytes_per_second;
     }
 
+    /// Exempts the test's own clients from [`set_bandwidth`](Self::set_bandwidth), so that they can
+    /// overload the links between the nodes.
+    pub fn set_unlimited_clients(&self, is_unlimited: bool) {
+        lock(&self.0.state.network).has_unlimited_clients = is_unlimited;
+    }
+
     /// Adds a line to the trace.
     pub fn note(&self, text: impl fmt::Display) {
         let machine = Context::current().map_or(TEST_MACHINE, |context| context.machine.id);

@@ -1,12 +1,14 @@
 //! Messages between clients and nodes, after the hello exchange.
 
 use crate::transport::group_view::GroupView;
+use crate::transport::timing::Timing;
 use bytes::Bytes;
 use consensus_core::{
     ClientId, DecodeError, Decoder, Epoch, Field, GroupId, Index, NodeId, Sequence, Wire, codec,
     contract::replicated_log::SnapshotId,
     service::{Answer, Manage, Refusal},
 };
+use std::mem;
 
 /// A request from a client. `id` matches it to its response on this connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -15,6 +17,15 @@ pub(crate) enum ClientRequest {
         id: u64,
         client: ClientId,
         sequence: Sequence,
+        body: Bytes,
+    },
+    /// A `Call` on the wire, with its [`Timing`]. No other code sees this variant.
+    TimedCall {
+        id: u64,
+        client: ClientId,
+        sequence: Sequence,
+        sent_ms: u64,
+        timeout_ms: u32,
         body: Bytes,
     },
     /// Requests the node's status.
@@ -59,12 +70,42 @@ impl ClientRequest {
         }
         Self::Of { group, request: NestedRequest(Box::new(self)) }
     }
+
+    fn without_group(&mut self) -> &mut Self {
+        match self {
+            Self::Of { request, .. } => &mut request.0,
+            request => request,
+        }
+    }
+
+    /// Adds the timing to a call that is about to be sent.
+    pub(crate) fn set_timing(&mut self, Timing { sent_ms, timeout_ms }: Timing) {
+        let request = self.without_group();
+        if let Self::Call { id, client, sequence, ref mut body } = *request {
+            let body = mem::take(body);
+            *request = Self::TimedCall { id, client, sequence, sent_ms, timeout_ms, body };
+        }
+    }
+
+    /// Removes the timing from a call that has arrived.
+    pub(crate) fn take_timing(&mut self) -> Option<Timing> {
+        let request = self.without_group();
+        let Self::TimedCall { id, client, sequence, sent_ms, timeout_ms, ref mut body } = *request
+        else {
+            return None;
+        };
+        let body = mem::take(body);
+        *request = Self::Call { id, client, sequence, body };
+        Some(Timing { sent_ms, timeout_ms })
+    }
 }
 
 /// The first wire version with backups.
 pub(crate) const BACKUPS_SINCE: u8 = 3;
 /// The first wire version whose clients can address a group.
 pub(crate) const GROUPS_SINCE: u8 = 4;
+/// The first wire version whose calls have a [`Timing`].
+pub(crate) const TIMING_SINCE: u8 = 8;
 /// No group has this ID. A status request for it returns the status of the host, which lists its
 /// groups, even while group 0 runs. Since release 0.1.2.
 pub(crate) const WHOLE_HOST: GroupId = GroupId(u32::MAX);
@@ -93,7 +134,7 @@ impl Field for NestedRequest {
 }
 
 codec! {
-    ClientRequest version 4 {
+    ClientRequest version 8 {
         1 since 1 Log => Call { id, client, sequence, body },
         2 since 1 Control => Inspect { id },
         3 since 1 Control => Link { id, command },
@@ -101,6 +142,7 @@ codec! {
         5 since 3 Control => KeepBackup { id, from },
         6 since 3 Control => ReadBackup { id, snapshot, offset, bytes },
         7 since 4 Log => Of { group, request },
+        8 since 8 Log => TimedCall { id, client, sequence, sent_ms, timeout_ms, body },
     }
 }
 

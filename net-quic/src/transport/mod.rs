@@ -58,3 +58,4 @@ pub(crate) mod snapshots;
 pub(crate) mod socket;
 pub(crate) mod stats;
 pub(crate) mod tenancy;
+pub(crate) mod timing;

@@ -10,12 +10,13 @@ use crate::transport::open_calls::OpenCalls;
 use crate::transport::responses::ResponseWriter;
 use crate::transport::shared::Shared;
 use crate::transport::stats::Counter;
+use crate::transport::timing::ClientClock;
 use bytes::Bytes;
 use consensus_core::platform;
 use consensus_core::{
     ClientId, Epoch, Field, GroupId, Index, NodeId, Sequence, Wire,
     contract::replicated_log::{Manifest, SnapshotId},
-    runtime::Watch,
+    runtime::{CallOptions, Watch},
     service::{Answer, Manage, Refusal, checksum},
 };
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
@@ -23,7 +24,7 @@ use std::{collections::BTreeSet, mem, pin::Pin, sync::Arc, time::Duration};
 use tokio::{
     sync::watch,
     task::yield_now,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 /// The first wire version whose clients receive group views, and large responses in parts.
@@ -43,6 +44,20 @@ pub trait Gateway: Send + Sync + 'static {
         sequence: Sequence,
         body: Bytes,
     ) -> impl Future<Output = Answer> + Send;
+
+    /// Like [`call`](Self::call), with the call's deadline and connection. The endpoint calls this
+    /// method. Pass the options to [`Handle::call_with`](consensus_core::runtime::Handle::call_with),
+    /// so that the node survives overload. By default, ignores them.
+    fn call_with(
+        &self,
+        client: ClientId,
+        sequence: Sequence,
+        body: Bytes,
+        options: CallOptions,
+    ) -> impl Future<Output = Answer> + Send {
+        let _ = options;
+        self.call(client, sequence, body)
+    }
 
     /// Handles an operator's request to change the membership or leader. Dropped like a call. By
     /// default, rejects the request as unmanaged.
@@ -93,6 +108,7 @@ pub(crate) trait Serve: Send + Sync + 'static {
         shared: &Shared,
         role: Role,
         request: ClientRequest,
+        options: CallOptions,
     ) -> Dispatch;
 
     /// A watch on the group's leader, for clients that have addressed the group.
@@ -152,6 +168,7 @@ impl<G: Gateway> Serve for Service<G> {
             let remaining_validity =
                 established.name.not_after.duration_since(platform::wall_clock());
             let remaining_validity = remaining_validity.unwrap_or_default();
+            let source = connection.stable_id() as u64;
             let max_age = shared.limits.connection_age.saturating_mul(2);
             tokio::select! {
                 biased;
@@ -159,7 +176,7 @@ impl<G: Gateway> Serve for Service<G> {
                 close_reason = shared.wait_until_revoked(&connection) => Some(close_reason),
                 // A client withdraws its requests by closing the connection, but they stay readable.
                 _ = connection.closed() => None,
-                close_reason = serve(&*self, &shared, established) => close_reason,
+                close_reason = serve(&*self, &shared, established, source) => close_reason,
                 // Hard age limit, for a connection that is never idle or has a call that never
                 // finishes.
                 () = sleep(max_age) => None,
@@ -176,8 +193,9 @@ impl<G: Gateway> Serve for Service<G> {
         shared: &Shared,
         role: Role,
         request: ClientRequest,
+        options: CallOptions,
     ) -> Dispatch {
-        match dispatch_request(&*self, shared, role, request) {
+        match dispatch_request(&*self, shared, role, request, options) {
             Dispatch::Pending(id, pending_request) => {
                 let pending_response =
                     async move { handle_request(&self.gateway, id, pending_request).await };
@@ -198,6 +216,7 @@ async fn serve<G: Gateway>(
     service: &Service<G>,
     shared: &Shared,
     established: EstablishedConnection,
+    source: u64,
 ) -> Option<CloseReason> {
     let EstablishedConnection {
         name: certificate_info,
@@ -228,7 +247,9 @@ async fn serve<G: Gateway>(
     let age_timer = sleep(connection_age.saturating_add(connection_age / 4));
     tokio::pin!(age_timer);
     // Requests read but not yet started: one read may yield more than the call limit allows.
-    let mut requests = Vec::new().into_iter();
+    let mut requests = Vec::<ClientRequest>::new().into_iter();
+    let mut read_at = Instant::now();
+    let mut client_clock = ClientClock::default();
     let mut has_responded = false;
     loop {
         if mem::take(&mut has_responded) {
@@ -243,9 +264,12 @@ async fn serve<G: Gateway>(
             }
         }
         while calls_in_flight.len() < shared.limits.calls && response_writer.has_room() {
-            let Some(request) = requests.next() else {
+            let Some(mut request) = requests.next() else {
                 break;
             };
+            let mut options = CallOptions::default().with_source(source);
+            options.deadline =
+                request.take_timing().map(|timing| client_clock.deadline(read_at, timing));
             let group = match &request {
                 ClientRequest::Of { group, .. } => Some(*group),
                 _ => None,
@@ -260,7 +284,7 @@ async fn serve<G: Gateway>(
             // Per-group accounting is needed only on a multi-group node.
             let group = service.is_host.then(|| group.unwrap_or_default());
             let free_slots = shared.limits.calls - calls_in_flight.len();
-            match dispatch_request(service, shared, certificate_info.role, request) {
+            match dispatch_request(service, shared, certificate_info.role, request, options) {
                 Dispatch::Pending(id, _)
                     if !open_calls.may_begin(group, free_slots) && shared.has_multiple_groups() =>
                 {
@@ -306,7 +330,13 @@ async fn serve<G: Gateway>(
                 }
             }
             read_result = read_requests(&mut frames), if is_reading && has_room => match read_result {
-                Ok(Some(new_requests)) => requests = new_requests.into_iter(),
+                Ok(Some(new_requests)) => {
+                    requests = new_requests.into_iter();
+                    read_at = Instant::now();
+                    if is_between_calls {
+                        client_clock.reset();
+                    }
+                }
                 Ok(None) => is_reading = false,
                 Err(close_reason) => return Some(close_reason).filter(|reason| reason.counter != Counter::PeersLost),
             },
@@ -380,6 +410,7 @@ fn dispatch_request<G: Gateway>(
     shared: &Shared,
     role: Role,
     request: ClientRequest,
+    options: CallOptions,
 ) -> Dispatch {
     let (group, request) = match request {
         ClientRequest::Of { group, request } => (group, *request.0),
@@ -390,7 +421,7 @@ fn dispatch_request<G: Gateway>(
     let needs_routing = service.is_host || group != GroupId::default();
     if needs_routing && service.watch.is_none() {
         if let Some(group_service) = shared.service_of(group) {
-            return group_service.start_request(shared, role, request);
+            return group_service.start_request(shared, role, request, options);
         }
         let is_host_inspection =
             group == WHOLE_HOST && matches!(request, ClientRequest::Inspect { .. });
@@ -399,8 +430,10 @@ fn dispatch_request<G: Gateway>(
         }
     }
     match request {
-        // Unreachable in practice: the envelope was removed above, and envelopes do not nest.
-        ClientRequest::Of { .. } => reject_without_replica(group, request),
+        // Unreachable in practice: the envelope and the timing were removed, and envelopes do not nest.
+        ClientRequest::Of { .. } | ClientRequest::TimedCall { .. } => {
+            reject_without_replica(group, request)
+        }
         ClientRequest::Call { id, client, .. }
             if client == checksum::CLIENT && role != Role::Operator =>
         {
@@ -411,7 +444,9 @@ fn dispatch_request<G: Gateway>(
         }
         ClientRequest::Call { id, client, sequence, body } => {
             shared.stats.add(Counter::Calls, 1);
-            Dispatch::Pending(id, Pending::Call(client, sequence, body))
+            // Checksums are an operator's requests, which never wait for other calls.
+            let options = if client == checksum::CLIENT { CallOptions::default() } else { options };
+            Dispatch::Pending(id, Pending::Call(client, sequence, body, options))
         }
         ClientRequest::Inspect { id } => {
             // An operator's status request does not mean that the leader is unresponsive.
@@ -454,7 +489,9 @@ fn dispatch_request<G: Gateway>(
 fn reject_without_replica(group: GroupId, request: ClientRequest) -> Dispatch {
     let reason = || format!("this node has no replica of group {}", group.0);
     Dispatch::Completed(match request {
-        ClientRequest::Call { id, .. } | ClientRequest::Manage { id, .. } => {
+        ClientRequest::Call { id, .. }
+        | ClientRequest::TimedCall { id, .. }
+        | ClientRequest::Manage { id, .. } => {
             ClientResponse::from_answer(id, Answer::Refused(Refusal::NotLeader(None)))
         }
         ClientRequest::Inspect { id }
@@ -469,7 +506,7 @@ fn reject_without_replica(group: GroupId, request: ClientRequest) -> Dispatch {
 pub(crate) enum Pending {
     /// Handled by another group's service.
     Routed(BoxedFuture<'static, ClientResponse>),
-    Call(ClientId, Sequence, Bytes),
+    Call(ClientId, Sequence, Bytes, CallOptions),
     Operator(OperatorRequest),
 }
 
@@ -487,8 +524,8 @@ fn handle_request(
     pending_request: Pending,
 ) -> impl Future<Output = ClientResponse> + Send {
     match pending_request {
-        Pending::Call(client, sequence, body) => gateway
-            .call(client, sequence, body)
+        Pending::Call(client, sequence, body, options) => gateway
+            .call_with(client, sequence, body, options)
             .map(move |answer| ClientResponse::from_answer(id, answer))
             .left_future(),
         Pending::Routed(pending_response) => {

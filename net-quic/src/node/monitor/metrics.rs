@@ -484,6 +484,12 @@ fn add_driver_metrics(
         "Requests rejected because a limit was reached",
         counts.refused_busy,
     );
+    metric_set.counter(
+        "calls_refused_late",
+        "Requests rejected because an overloaded node could not have finished them in time",
+        counts.refused_late,
+    );
+    metric_set.gauge("calls_held", "Requests that wait at an overloaded node", counts.calls_held);
     metric_set.counter("log_records", "Records written to the log on disk", counts.records);
     metric_set.counter(
         "log_record_bytes",

@@ -9,6 +9,7 @@ mod founding;
 mod members;
 mod nested_options;
 mod open_calls;
+mod overload;
 mod quiescent_shards;
 mod ready;
 mod real_nodes;

@@ -31,18 +31,18 @@ use std::{
 use tokio::time::sleep;
 use twophase::TwoPhase;
 
-const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
-const SECOND: Duration = Duration::from_secs(1);
+pub(crate) const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
-enum Workload {
+pub(crate) enum Workload {
     Puts,
     Transfers,
     ShardedPuts,
 }
 
 impl Workload {
-    fn of<A: Runnable>() -> Self {
+    pub(crate) fn of<A: Runnable>() -> Self {
         let settings = A::cluster_settings(&A::Options::default());
         match A::CONTRACT {
             _ if settings.iter().any(|(name, _)| *name == "shards") => Self::ShardedPuts,
@@ -51,7 +51,7 @@ impl Workload {
         }
     }
 
-    fn write(self, key: u64, value: &Bytes) -> Bytes {
+    pub(crate) fn write(self, key: u64, value: &Bytes) -> Bytes {
         match self {
             Self::Puts => kv::put(&key.to_le_bytes(), value),
             Self::Transfers => {
@@ -69,7 +69,7 @@ impl Workload {
         }
     }
 
-    fn is_success(self, result: Bytes) -> bool {
+    pub(crate) fn is_success(self, result: Bytes) -> bool {
         match self {
             Self::Puts => kv::Outcome::decode(result).is_ok(),
             Self::Transfers => {
@@ -113,7 +113,7 @@ impl Load {
     }
 }
 
-async fn start<A: Runnable>(world: &World) -> Client {
+pub(crate) async fn start<A: Runnable>(world: &World) -> Client {
     let dir = create_dir(world);
     for id in NODES {
         let dir = dir.clone();
@@ -125,13 +125,35 @@ async fn start<A: Runnable>(world: &World) -> Client {
     dir.client().unwrap()
 }
 
-fn create_dir(world: &World) -> ClusterDir {
+/// Starts six Raft groups on three hosts, and returns a client of each.
+pub(crate) async fn start_groups(world: &World) -> Vec<Client> {
+    let groups = || (1..=6).map(GroupId);
+    let dir = create_dir(world);
+    for id in NODES {
+        let dir = dir.clone();
+        world.install(id, async move |_| {
+            let host = dir.start_host(dir.host_settings(id)?).await?;
+            let mut replicas = Vec::new();
+            for group in groups() {
+                let settings = ReplicaSettings::<Raft>::new(group, NODES);
+                let state = KeyValue::default();
+                replicas.push(host.start_replica(settings, dir.log_limits(), state).await?);
+            }
+            std::future::pending().await
+        });
+    }
+    sleep(2 * SECOND).await;
+    let client = dir.client().unwrap();
+    groups().map(|group| client.group(group)).collect()
+}
+
+pub(crate) fn create_dir(world: &World) -> ClusterDir {
     let addresses = NODES.map(|node| world.address(node));
     ClusterDir::open_or_create(&world.root().join("cluster"), &addresses).unwrap()
 }
 
 /// Sets the one-way delay of all links, including those of clients.
-fn set_delay(world: &World, millis: u64) {
+pub(crate) fn set_delay(world: &World, millis: u64) {
     world.heal();
     world.inject(&Fault::Delay { mean: Duration::from_millis(millis), jitter: Duration::ZERO });
 }
@@ -186,26 +208,10 @@ fn writes_of_groups(seed: u64, loss: Rate) -> u64 {
     Simulation::new(seed).check(async move |world| {
         set_delay(&world, 20);
         world.inject(&Fault::Drop(loss));
-        let groups = || (1..=6).map(GroupId);
-        let dir = create_dir(&world);
-        for id in NODES {
-            let dir = dir.clone();
-            world.install(id, async move |_| {
-                let host = dir.start_host(dir.host_settings(id)?).await?;
-                let mut replicas = Vec::new();
-                for group in groups() {
-                    let settings = ReplicaSettings::<Raft>::new(group, NODES);
-                    let state = KeyValue::default();
-                    replicas.push(host.start_replica(settings, dir.log_limits(), state).await?);
-                }
-                std::future::pending().await
-            });
-        }
-        sleep(2 * SECOND).await;
+        let clients = start_groups(&world).await;
         let load = Arc::new(Load::default());
-        let client = dir.client().unwrap();
-        for group in groups().cycle().take(24) {
-            tokio::spawn(Arc::clone(&load).write(client.group(group), Workload::Puts, 256));
+        for client in clients.iter().cycle().take(24) {
+            tokio::spawn(Arc::clone(&load).write(client.clone(), Workload::Puts, 256));
         }
         sleep(3 * SECOND).await;
         load.writes_in(3 * SECOND).await

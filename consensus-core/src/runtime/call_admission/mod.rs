@@ -1,0 +1,220 @@
+//! The admission of calls: a service is given only the work that it can finish soon.
+//!
+//! A call that has entered a protocol is executed even if its caller has left. Under overload the
+//! queue there would outlast every timeout, and all work would be wasted. The [`Window`] keeps that
+//! queue short. Other calls wait here, where they cost nothing, and are rejected as busy when too
+//! little of their timeout is left. The sources of calls take turns, so a busy client delays only
+//! itself.
+//!
+//! The rule applies to calls with a deadline. Without one, a node cannot tell when work is wasted.
+
+#[cfg(test)]
+mod tests;
+mod window;
+
+use super::{handle::QueuedCall, pending_calls::slot_index};
+use crate::{Time, service::CallId};
+use alloc::{
+    collections::{BTreeMap, VecDeque},
+    vec::Vec,
+};
+use core::time::Duration;
+use window::{Charge, Window};
+
+/// The waiting calls are searched for late ones at most this often.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// What to do with a new call.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Verdict {
+    Admit,
+    Hold,
+    Reject,
+}
+
+#[derive(Debug)]
+struct HeldCall {
+    call: QueuedCall,
+    deadline: Time,
+}
+
+#[derive(Debug)]
+pub(super) struct CallAdmission {
+    window: Window,
+    /// The shares of the open calls, by the slot of their ID.
+    charges: Vec<Option<Charge>>,
+    /// The waiting calls of each source, oldest first. No queue is empty.
+    queues: BTreeMap<u64, VecDeque<HeldCall>>,
+    /// The keys of `queues`, in the order of their turns.
+    turns: VecDeque<u64>,
+    held_count: usize,
+    held_bytes: usize,
+    /// No waiting call has an earlier deadline.
+    earliest_deadline: Time,
+    last_expiry_at: Time,
+    /// Until then, calls compete for the window even if it has room at the moment.
+    contended_until: Time,
+}
+
+impl CallAdmission {
+    pub(super) fn new() -> Self {
+        Self {
+            window: Window::new(),
+            charges: Vec::new(),
+            queues: BTreeMap::new(),
+            turns: VecDeque::new(),
+            held_count: 0,
+            held_bytes: 0,
+            earliest_deadline: Time::ZERO,
+            last_expiry_at: Time::ZERO,
+            contended_until: Time::ZERO,
+        }
+    }
+
+    pub(super) const fn held_count(&self) -> usize {
+        self.held_count
+    }
+
+    /// The total size of the waiting calls' bodies.
+    pub(super) const fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    pub(super) fn holds_calls_of(&self, source: u64) -> bool {
+        self.queues.contains_key(&source)
+    }
+
+    /// Whether [`next_call`](Self::next_call) has a call.
+    pub(super) const fn has_next_call(&self) -> bool {
+        self.held_count > 0 && self.window.has_room()
+    }
+
+    pub(super) const fn has_open_calls(&self) -> bool {
+        !self.window.is_empty()
+    }
+
+    /// Judges a new call. One that competes with no other is admitted however late it is, so a wrong
+    /// estimate costs an unloaded node nothing.
+    #[inline]
+    pub(super) fn judge(&mut self, now: Time, deadline: Time) -> Verdict {
+        let timeout = deadline.since(now);
+        self.window.on_arrived(timeout);
+        if self.held_count == 0 && self.window.has_room() {
+            let is_late = now < self.contended_until && timeout <= self.window.latency();
+            return if is_late { Verdict::Reject } else { Verdict::Admit };
+        }
+        self.window.on_full();
+        self.contended_until = now + self.window.time_needed();
+        if timeout < self.window.time_needed() { Verdict::Reject } else { Verdict::Hold }
+    }
+
+    pub(super) fn hold(&mut self, call: QueuedCall, deadline: Time) {
+        if self.held_count == 0 || deadline < self.earliest_deadline {
+            self.earliest_deadline = deadline;
+        }
+        self.held_count += 1;
+        self.held_bytes += call.call.body.len();
+        let source = call.options.source;
+        let queue = self.queues.entry(source).or_default();
+        if queue.is_empty() {
+            self.turns.push_back(source);
+        }
+        queue.push_back(HeldCall { call, deadline });
+    }
+
+    /// Takes the waiting call whose turn it is, if the window has room.
+    pub(super) fn next_call(&mut self) -> Option<QueuedCall> {
+        if !self.has_next_call() {
+            return None;
+        }
+        self.window.on_full();
+        let source = self.turns.pop_front()?;
+        let queue = self.queues.get_mut(&source)?;
+        let HeldCall { call, .. } = queue.pop_front()?;
+        if queue.is_empty() {
+            self.queues.remove(&source);
+        } else {
+            self.turns.push_back(source);
+        }
+        self.held_count -= 1;
+        self.held_bytes -= call.call.body.len();
+        Some(call)
+    }
+
+    /// When [`expire`](Self::expire) next has something to do.
+    pub(super) fn next_wake(&self) -> Option<Time> {
+        (self.held_count > 0).then(|| self.next_expiry().min(self.window.stalls_at()))
+    }
+
+    fn next_expiry(&self) -> Time {
+        let expires_in = self.earliest_deadline.since(Time::ZERO + self.window.time_needed());
+        (Time::ZERO + expires_in).max(self.last_expiry_at + EXPIRY_INTERVAL)
+    }
+
+    /// Removes and returns the waiting calls that could no longer finish in time.
+    pub(super) fn expire(&mut self, now: Time) -> Vec<CallId> {
+        if self.window.stalls_at() <= now {
+            self.window.on_stalled(now);
+        }
+        if now < self.next_expiry() {
+            return Vec::new();
+        }
+        self.last_expiry_at = now;
+        let finishes_at = now + self.window.time_needed();
+        self.remove_held(|_, deadline| deadline <= finishes_at)
+    }
+
+    /// Removes and returns the waiting calls that `should_remove` selects by ID and deadline.
+    pub(super) fn remove_held(
+        &mut self,
+        mut should_remove: impl FnMut(CallId, Time) -> bool,
+    ) -> Vec<CallId> {
+        let mut removed_ids = Vec::new();
+        self.earliest_deadline = Time::from_nanos(u64::MAX);
+        // In the order of the turns: the values of the sources differ between replays of a seed.
+        self.turns.retain(|source| {
+            let Some(queue) = self.queues.get_mut(source) else {
+                return false;
+            };
+            queue.retain(|HeldCall { call: QueuedCall { call, .. }, deadline }| {
+                let is_removed = should_remove(call.id, *deadline);
+                if is_removed {
+                    removed_ids.push(call.id);
+                    self.held_bytes -= call.body.len();
+                } else {
+                    self.earliest_deadline = self.earliest_deadline.min(*deadline);
+                }
+                !is_removed
+            });
+            !queue.is_empty()
+        });
+        self.queues.retain(|_, queue| !queue.is_empty());
+        self.held_count -= removed_ids.len();
+        removed_ids
+    }
+
+    /// Counts a call that is passed to the service.
+    #[inline]
+    pub(super) fn on_admitted(&mut self, now: Time, id: CallId, body_bytes: usize) {
+        let index = slot_index(id) as usize;
+        if self.charges.len() <= index {
+            self.charges.resize(index + 1, None);
+        }
+        self.charges[index] = Some(self.window.admit(now, body_bytes));
+    }
+
+    /// Notes the end of an open call. Must be called once for each, before its slot is used again.
+    #[inline]
+    pub(super) fn on_ended(&mut self, now: Time, id: CallId, has_result: bool) {
+        match self.charges.get_mut(slot_index(id) as usize).and_then(Option::take) {
+            Some(charge) if has_result => self.window.complete(now, charge),
+            Some(charge) => self.window.release(now, charge),
+            None => {}
+        }
+    }
+
+    /// Ends a batch of calls to [`on_ended`](Self::on_ended).
+    pub(super) fn on_batch_ended(&mut self, now: Time) {
+        self.window.adjust(now);
+    }
+}

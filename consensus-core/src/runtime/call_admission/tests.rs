@@ -1,0 +1,194 @@
+//! The rule against a model of a service: one bottleneck, followed by a fixed delay.
+
+use super::{CallAdmission, Verdict};
+use crate::{
+    ClientId, Sequence, Time,
+    runtime::{CallOptions, handle::QueuedCall},
+    service::{Call, CallId},
+};
+use alloc::{collections::BTreeSet, vec, vec::Vec};
+use bytes::Bytes;
+use core::time::Duration;
+
+const MS: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy)]
+struct Path {
+    /// The time that a call occupies the bottleneck.
+    work: Duration,
+    delay: Duration,
+}
+
+/// Callers in a closed loop.
+#[derive(Clone, Copy)]
+struct Source {
+    callers: usize,
+    timeout: Duration,
+    path: Path,
+}
+
+#[derive(Clone, Copy, Default, Debug)]
+struct Outcome {
+    in_time: u32,
+    late: u32,
+    rejected: u32,
+    latency_max: Duration,
+}
+
+fn run(sources: &[Source], body_bytes: usize) -> Vec<Outcome> {
+    run_groups(1, 20, sources, body_bytes)
+}
+
+/// Returns each source's calls that end in the last 10 of `seconds`. A caller's index is its ID,
+/// and selects its group. The groups share the bottleneck.
+fn run_groups(
+    group_count: usize,
+    seconds: u32,
+    sources: &[Source],
+    body_bytes: usize,
+) -> Vec<Outcome> {
+    let source_of: Vec<_> =
+        sources.iter().enumerate().flat_map(|(i, source)| vec![i; source.callers]).collect();
+    let mut groups: Vec<_> = (0..group_count).map(|_| CallAdmission::new()).collect();
+    let mut outcomes = vec![Outcome::default(); sources.len()];
+    let mut started_at = vec![Time::ZERO; source_of.len()];
+    let mut idle_callers: Vec<_> = (0..source_of.len()).collect();
+    let mut pausing_callers = Vec::new();
+    let mut completions = BTreeSet::<(Time, usize)>::new();
+    let mut busy_until = Time::ZERO;
+    let body = Bytes::from(vec![0; body_bytes]);
+    for now in (0..seconds * 1_000).map(|millis| Time::ZERO + millis * MS) {
+        if now == Time::ZERO + (seconds - 10) * SECOND {
+            outcomes.fill(Outcome::default());
+        }
+        while let Some(&(_, caller)) = completions.first().filter(|(time, _)| *time <= now) {
+            completions.pop_first();
+            groups[caller % group_count].on_ended(now, CallId(caller as u64), true);
+            let outcome = &mut outcomes[source_of[caller]];
+            let latency = now.since(started_at[caller]);
+            let is_late = latency > sources[source_of[caller]].timeout;
+            outcome.late += u32::from(is_late);
+            outcome.in_time += u32::from(!is_late);
+            outcome.latency_max = outcome.latency_max.max(latency);
+            idle_callers.push(caller);
+        }
+        let mut start = |admission: &mut CallAdmission, id: CallId| {
+            let Path { work, delay } = sources[source_of[id.0 as usize]].path;
+            admission.on_admitted(now, id, body_bytes);
+            busy_until = busy_until.max(now) + work;
+            let done_at = if work.is_zero() { now } else { busy_until };
+            completions.insert((done_at + delay, id.0 as usize));
+        };
+        let mut rejected_ids = Vec::new();
+        for admission in &mut groups {
+            admission.on_batch_ended(now);
+            rejected_ids.extend(admission.expire(now));
+            while let Some(queued_call) = admission.next_call() {
+                start(admission, queued_call.call.id);
+            }
+        }
+        for caller in idle_callers.drain(..) {
+            let id = CallId(caller as u64);
+            let deadline = now + sources[source_of[caller]].timeout;
+            started_at[caller] = now;
+            let admission = &mut groups[caller % group_count];
+            match admission.judge(now, deadline) {
+                Verdict::Admit => start(admission, id),
+                Verdict::Reject => rejected_ids.push(id),
+                Verdict::Hold => {
+                    let call =
+                        Call { id, client: ClientId(0), sequence: Sequence(1), body: body.clone() };
+                    let options = CallOptions::default().with_source(source_of[caller] as u64);
+                    let call =
+                        QueuedCall { call, options, manage_request: None, accepted_at: None };
+                    admission.hold(call, deadline);
+                }
+            }
+        }
+        for id in rejected_ids {
+            outcomes[source_of[id.0 as usize]].rejected += 1;
+            pausing_callers.push(id.0 as usize);
+        }
+        if now.since(Time::ZERO).as_millis().is_multiple_of(50) {
+            idle_callers.append(&mut pausing_callers);
+        }
+    }
+    outcomes
+}
+
+/// 500 calls per second.
+const FULL_LINK: Path = Path { work: Duration::from_millis(2), delay: Duration::from_millis(20) };
+
+#[test]
+fn goodput_survives_three_and_ten_times_the_capacity() {
+    for (callers, body_bytes) in [(1_500, 16), (1_500, 2_000), (5_000, 64 << 10)] {
+        for delay in [MS, 20 * MS, 300 * MS] {
+            let source = Source { callers, timeout: SECOND, path: Path { delay, ..FULL_LINK } };
+            let outcome = run(&[source], body_bytes)[0];
+            assert!(outcome.in_time >= 4_250, "{callers}, {body_bytes}, {delay:?}: {outcome:?}");
+        }
+    }
+}
+
+#[test]
+fn groups_that_share_a_link_keep_its_queue_short() {
+    for group_count in [2, 6, 12] {
+        let source = Source { callers: 1_500, timeout: SECOND, path: FULL_LINK };
+        let outcome = run_groups(group_count, 90, &[source], 2_000)[0];
+        assert!(outcome.in_time >= 4_250, "{group_count} groups: {outcome:?}");
+    }
+}
+
+#[test]
+fn calls_that_fit_their_timeout_wait_their_turn() {
+    let outcome = run(&[Source { callers: 2_000, timeout: 6 * SECOND, path: FULL_LINK }], 256)[0];
+    assert_eq!((outcome.rejected, outcome.late), (0, 0));
+    assert!(outcome.in_time >= 4_950 && outcome.latency_max < 5 * SECOND, "{outcome:?}");
+}
+
+#[test]
+fn a_quiet_source_is_served_beside_an_overload() {
+    let heavy = Source { callers: 5_000, timeout: SECOND, path: FULL_LINK };
+    let quiet = run(&[heavy, Source { callers: 1, ..heavy }], 256)[1];
+    assert_eq!((quiet.rejected, quiet.late), (0, 0));
+    assert!(quiet.in_time > 20 && quiet.latency_max < SECOND / 2, "{quiet:?}");
+}
+
+#[test]
+fn a_slow_path_is_not_an_overload() {
+    for (delay_millis, timeout) in [(80, SECOND), (300, SECOND), (700, SECOND), (1_000, 9 * SECOND)]
+    {
+        for body_bytes in [64, 8 << 10] {
+            let path = Path { work: Duration::ZERO, delay: delay_millis * MS };
+            let outcome = run(&[Source { callers: 400, timeout, path }], body_bytes)[0];
+            let unthrottled = 400 * (10_000 / delay_millis);
+            assert!(
+                outcome.in_time >= unthrottled / 10 * 9,
+                "{delay_millis} ms, {body_bytes} B: {outcome:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn local_reads_do_not_make_a_long_link_look_full() {
+    let source = |callers, delay| Source {
+        callers,
+        timeout: 5 * SECOND,
+        path: Path { work: Duration::ZERO, delay },
+    };
+    let outcomes = run(&[source(2_000, 600 * MS), source(8, MS)], 256);
+    assert!(outcomes[0].in_time >= 31_000 && outcomes[1].in_time >= 72_000, "{outcomes:?}");
+}
+
+#[test]
+fn stuck_calls_do_not_block_the_others() {
+    let source = |callers, delay| Source {
+        callers,
+        timeout: 30 * SECOND,
+        path: Path { work: Duration::ZERO, delay },
+    };
+    let outcomes = run(&[source(3_000, 100 * SECOND), source(8, 2 * MS)], 256);
+    assert!(outcomes[1].in_time >= 36_000, "{outcomes:?}");
+}
