@@ -146,9 +146,11 @@ pub(super) const QUESTIONS: [Question; 9] = [
                clients write 1 KiB, and a round trip takes 20 ms. The slow disk (200 ms), the pause and \
                the isolation hit node 1, which leads or coordinates. When partly connected, only a node \
                that lacks the newest writes reaches a majority. Lossy links drop 5 %. Full links carry \
-               2 Mbit/s, which is a larger share of a slower algorithm's rate.",
+               1 Mbit/s, which is a larger share of a slower algorithm's rate. When overloaded, 512 \
+               clients with a timeout of a second share those links: the share would be the same if \
+               no work were wasted.",
         variants: ALL_ALGORITHMS,
-        flags: "--nodes 5 --clients 16 --payload 1KiB",
+        flags: "--nodes 5 --payload 1KiB",
         detail_flags: "",
         warmup_s: 0.25,
         duration_s: 3.6,
@@ -289,10 +291,12 @@ impl Question {
         specs: &[String],
     ) -> Vec<ClusterCommand> {
         const LINK: &str = "--link delay=10ms";
+        const CLIENTS: &str = "--clients 16";
+        const FULL_LINK: &str = "bandwidth=1Mbit";
         // Without a failover to wait for, a shorter run suffices.
-        let steady = format!("{} {LINK}", self.window(self.seconds(study_flags, 0.5)));
+        let steady = format!("{CLIENTS} {} {LINK}", self.window(self.seconds(study_flags, 0.5)));
         let seconds = self.seconds(study_flags, 1.0);
-        let faulty = format!("{} {LINK} --fault", self.window(seconds));
+        let faulty = format!("{CLIENTS} {} {LINK} --fault", self.window(seconds));
         // Faults end after the measurement, so that the check can read every node.
         let run_ms = (seconds * 1e3).ceil() as u64;
         let start_ms = (run_ms / 12).min(300);
@@ -309,9 +313,12 @@ impl Question {
                 format!("{faulty} {lag} --fault isolate:1{span} --fault star:2{span}"),
             ),
             (Some("lossy links"), format!("{steady},loss=5%")),
-            // At 1 Mbit/s, one write of each client takes nearly an election timeout to send, and
-            // chance decides whether Multi-Paxos keeps its leader.
-            (Some("full links"), format!("{steady},bandwidth=2Mbit")),
+            (Some("full links"), format!("{steady},{FULL_LINK}")),
+            // The links carry about 110 writes within the timeout. The warm-up outlasts the first timeouts.
+            (
+                Some("overloaded"),
+                format!("--clients 512 --warmup 3 --duration {seconds} {LINK},{FULL_LINK}"),
+            ),
         ];
         conditions
             .map(|(condition, flags)| ClusterCommand { condition, ..command(specs, &flags) })
