@@ -65,7 +65,8 @@ fn many_shards_come_to_rest_on_a_full_disk() {
 /// Regression: large transfers pinned the log, and a participant accepted work without having room.
 #[test]
 fn participants_keep_room_and_can_settle_transactions() {
-    for (algorithm, seed) in [("twophase", 2), ("twophase", 7), ("threephase", 9)] {
+    let cases = [("twophase", 2), ("twophase", 7), ("threephase", 9)];
+    for (algorithm, seed) in cases.into_iter().take(scaled(3) as usize) {
         let flags =
             format!("--algorithm {algorithm} --faults enospc --first-seed {seed} --seeds 1");
         let runs = passing_runs_with_operations(20, &flags);
@@ -76,7 +77,8 @@ fn participants_keep_room_and_can_settle_transactions() {
 /// Regression: the log took the space that the next snapshot or checkpoint needed.
 #[test]
 fn a_large_state_is_overwritten_on_small_volumes() {
-    for algorithm_args in ["raft", "paxos", "multipaxos --groups 3", "twophase --shards 3"] {
+    let clusters = ["raft", "paxos", "multipaxos --groups 3", "twophase --shards 3"];
+    for algorithm_args in clusters.into_iter().take(scaled(4) as usize) {
         let runs = passing_runs(&format!(
             "--algorithm {algorithm_args} --nodes 3 --faults enospc --seeds 1"
         ));
