@@ -138,7 +138,7 @@ mod instances {
 
     /// References every instance. Never called.
     pub fn compile() {
-        // `cargo bench` enables the feature too, and needs none of them: see `build.rs`.
+        // An optimized program compiles its own instances: see `build.rs`.
         if const { cfg!(precompiles) } {
             Shipped::each(&mut InstanceCompiler);
             PlacedVisitor::visit::<OverRaft>(&mut InstanceCompiler, Default::default());

@@ -24,10 +24,15 @@ const FORBIDDEN_PROTOCOL_DEPENDENCIES: [&str; 12] = [
 
 /// One line in `format` for each package that a user builds with `package`: without features or tests.
 fn cargo_tree(package: &str, format: &str) -> String {
+    cargo_tree_of(&[package], format)
+}
+
+fn cargo_tree_of(packages: &[&str], format: &str) -> String {
     let cargo = std::env::var_os("CARGO").expect("cargo runs the tests");
     let output = Command::new(cargo)
         .current_dir(root())
-        .args(["tree", "--offline", "--locked", "--package", package])
+        .args(["tree", "--offline", "--locked"])
+        .args(packages.iter().flat_map(|package| ["--package", package]))
         .args(["--edges", "normal,build", "--prefix", "none", "--format", format])
         .output()
         .expect("cargo can be run");
@@ -153,6 +158,23 @@ fn protocols_are_no_std_and_forbid_unsafe_code() {
             assert!(text.lines().any(|line| line == attribute), "{protocol} lacks {attribute}");
         }
     }
+}
+
+/// Otherwise `cargo bench` compiles again everything above the package that differs.
+#[test]
+fn the_benchmarks_share_the_libraries_of_xtask() {
+    let alone = cargo_tree("xtask", "{p} {f}");
+    let together = cargo_tree_of(&["xtask", "bench-programs"], "{p} {f}");
+    let together: BTreeSet<_> = together.lines().collect();
+    let mut shared = transitive_dependencies("bench-programs");
+    // Only Criterion and the commands of `xtask` depend on it.
+    shared.remove("regex-automata");
+    let is_shared = |line: &&str| line.split(' ').next().is_some_and(|name| shared.contains(name));
+    for line in alone.lines().filter(is_shared) {
+        let line = line.trim_end_matches(" (*)");
+        assert!(together.contains(line), "the benchmarks add a feature to {line}");
+    }
+    assert_eq!(transitive_dependencies("bench-launchers"), BTreeSet::new());
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 
 /// The packages whose reference pages users read.
 fn libraries() -> impl Iterator<Item = String> {
-    let is_library = |member: &String| !["bench", "xtask"].contains(&member.as_str());
+    let is_library = |member: &String| !member.starts_with("bench") && member != "xtask";
     members().into_iter().filter(is_library)
 }
 

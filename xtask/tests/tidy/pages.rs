@@ -118,6 +118,9 @@ fn every_package_has_a_readme_of_its_own_without_links_to_other_files() {
         let directory = root().join(&member);
         let text = fs::read_to_string(directory.join("Cargo.toml")).expect(&member);
         let manifest: toml::Table = text.parse().expect(&member);
+        if manifest["package"].get("publish") == Some(&false.into()) {
+            continue;
+        }
         let readme = manifest["package"].get("readme");
         let readme = readme.and_then(toml::Value::as_str);
         assert_eq!(readme, Some("README.md"), "of {member}");
@@ -159,7 +162,7 @@ fn every_paper_that_comments_cite_is_listed() {
 #[test]
 fn the_manual_explains_every_group_of_benchmarks() {
     let page = fs::read_to_string(root().join("docs/measuring.md")).expect("it is there");
-    let benches = fs::read_dir(root().join("bench/benches/programs")).expect("it is there");
+    let benches = fs::read_dir(root().join("bench/programs/src")).expect("it is there");
     let files = benches.flatten().map(|entry| entry.path());
     let mut group_count = 0;
     for file in files.filter(|path| path.is_file()) {

@@ -22,10 +22,10 @@ pub(crate) fn members() -> Vec<String> {
 
 /// The packages that implement a protocol.
 pub(crate) fn protocols() -> Vec<String> {
-    let non_protocols = ["consensus-core", "bench", "xtask"];
+    let non_protocols = ["consensus-core", "net-quic", "bench", "xtask"];
     members()
         .into_iter()
-        .filter(|name| !non_protocols.contains(&name.as_str()) && !name.starts_with("net-quic"))
+        .filter(|name| !non_protocols.contains(&name.as_str()) && !name.contains('/'))
         .collect()
 }
 

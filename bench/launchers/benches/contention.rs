@@ -3,5 +3,5 @@
 mod launcher;
 
 fn main() {
-    launcher::compare(&[(launcher::IN_MEMORY, "contention")]);
+    launcher::compare(&["contention"]);
 }

@@ -3,5 +3,5 @@
 mod launcher;
 
 fn main() {
-    launcher::run(launcher::WITH_IO, "storage");
+    launcher::run("storage");
 }

@@ -1,8 +1,6 @@
 //! Settings shared by all benchmarks. The whole set finishes within ten minutes, and `--quick`,
 //! filters and saved baselines work as in any Criterion program.
 
-#![allow(dead_code, reason = "each program uses a part")]
-
 mod virtual_time;
 
 pub(crate) use virtual_time::VirtualTime;
