@@ -266,6 +266,8 @@ impl MultiPaxos {
         if ballot != self.promised {
             return;
         }
+        // The acceptor's heartbeat responses may wait behind its pages.
+        self.heartbeats.note_contact(from);
         if planted!(self.config.options, TrimmedSaysNothing) {
             page.after = Index::ZERO;
         }

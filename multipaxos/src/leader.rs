@@ -504,6 +504,11 @@ impl MultiPaxos {
         if !is_current_ballot || first > last || last > leader.last_proposed {
             return;
         }
+        // Heartbeats may wait behind a long queue of accepts. A leader whose own disk hangs must
+        // still lose contact, so that it steps down.
+        if last <= leader.persisted_index {
+            self.heartbeats.note_contact(from);
+        }
         if let Some(window) = leader.windows.iter_mut().find(|w| w.peer == from) {
             leader.match_advanced |= window.on_accepted(first, last);
         }
@@ -527,19 +532,15 @@ impl MultiPaxos {
             };
             let newest_entry = self.slots.gather(newest_slot, newest_slot, 1);
             let is_large = newest_entry.is_some_and(|run| run.payload_bytes() > PROBE_BYTES_MAX);
-            // A no-op must not separate the parts of a batch, and has to fit into the window.
+            let has_unsent_slots = window.next <= leader.last_proposed;
+            // A no-op must not separate the parts of a batch.
             let noop_slot = leader.last_proposed.next();
-            let can_send_noop = leader.pending_proposals.is_empty()
-                && noop_slot <= slot_limit
-                && window
-                    .next_range_to_send(
-                        noop_slot,
-                        options.inflight_accepts_max,
-                        options.inflight_bytes_max,
-                    )
-                    .is_some();
-            if is_large && can_send_noop {
-                leader.fill_through = leader.fill_through.max(noop_slot);
+            let can_add_noop = leader.pending_proposals.is_empty() && noop_slot <= slot_limit;
+            if is_large && (has_unsent_slots || can_add_noop) {
+                window.has_room_for_probe = true;
+                if !has_unsent_slots {
+                    leader.fill_through = leader.fill_through.max(noop_slot);
+                }
             } else {
                 window.probe(chosen_index);
             }

@@ -183,7 +183,8 @@
 //!   and again when it alone decides. Until then the previous members are *outgoing*.
 //! - Acceptors report accepted values in pages, and explicitly reject a ballot that is too low.
 //! - Leader election follows Omni-Paxos, but without a separate election ballot. A node also
-//!   refrains from campaigning if a neighbour has heard from the leader directly.
+//!   refrains from campaigning if a neighbour has heard from the leader directly, and counts a
+//!   late response as contact.
 //! - Holes are filled when a node becomes leader. No new ones arise, because a leader fills its
 //!   slots in order.
 //! - An acceptor that missed phase 1 promises a ballot when it first hears from its leader.

@@ -141,6 +141,7 @@ impl Protocol for MultiPaxos {
             Input::Durable(lsn) => self.on_durable(lsn, effects),
             Input::Unreachable(node) => {
                 self.heartbeats.candidate.on_unreachable(node);
+                self.catch_up.stop_waiting_for(node);
                 self.on_unreachable(node, effects);
             }
             Input::Reclaim(before_lsn) => self.on_reclaim(before_lsn, effects),
@@ -235,7 +236,7 @@ impl MultiPaxos {
             }
             Message::Fetch { after, through } => self.on_fetch(from, after, through, effects),
             Message::Learn { runs, chosen } => self.on_learn(from, runs, chosen, effects),
-            Message::SnapshotSent { through } => self.on_snapshot_sent(through),
+            Message::SnapshotSent { .. } => self.on_snapshot_sent(from),
         }
     }
 

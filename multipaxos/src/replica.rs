@@ -13,17 +13,35 @@ use consensus_core::{
 
 /// The chosen index is persisted every this many slots.
 const RECORD_CHOSEN_INTERVAL_SLOTS: u64 = 4_096;
-/// Heartbeat rounds without a response before a fetch is retried.
+/// Heartbeat rounds without a response before a fetch is probed or retried.
 const FETCH_RETRY_ROUNDS: u8 = 2;
-/// Reminders without a response before a follower fetches instead. A leader of release 0.1.2
-/// ignores reminders.
-const REMINDERS_MAX: u8 = 4;
+/// Unanswered probes after which a fetch counts as lost, because a leader of release 0.1.4 does not
+/// respond to them. With their backoff, that is 190 rounds.
+const PROBES_MAX: u8 = 6;
+/// Reminders after which a follower fetches instead. A leader repeats its chosen index only to an
+/// acceptor that it has heard from, which a new and distant member may not be.
+const REMINDERS_MAX: u8 = 2;
+
+/// A fetch whose response may be lost, or only slow.
+///
+/// The timer sends a *probe*: a fetch of no slots. Its response follows the entries on the same
+/// stream, so a slow link carries no copy, whatever their size.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+struct AwaitedFetch {
+    peer: NodeId,
+    after: Index,
+    /// The fetch was itself empty, because the entries may be in flight as accepts.
+    is_reminder: bool,
+    probe_count: u8,
+    backoff: Backoff,
+}
 
 /// A replica's progress in fetching entries that other nodes know to be chosen.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct CatchUp {
     /// The last fetch requested the slots after this one.
     fetched_after: Option<Index>,
+    awaited: Option<AwaitedFetch>,
     /// Whether entries have arrived since the last heartbeat round.
     pub(crate) entries_arrived: bool,
     pub(crate) backoff: Backoff,
@@ -35,9 +53,41 @@ impl CatchUp {
     pub(crate) const fn new() -> Self {
         Self {
             fetched_after: None,
+            awaited: None,
             entries_arrived: false,
             backoff: Backoff::new(FETCH_RETRY_ROUNDS),
             reminder_count: 0,
+        }
+    }
+
+    /// Notes that no entries from `peer` are in flight.
+    pub(crate) fn stop_waiting_for(&mut self, peer: NodeId) {
+        self.awaited.take_if(|awaited| awaited.peer == peer);
+    }
+
+    fn send_fetch(
+        &mut self,
+        peer: NodeId,
+        after: Index,
+        through: Index,
+        effects: &mut Effects<MultiPaxos>,
+    ) {
+        let is_reminder = after == through;
+        let backoff = Backoff::new(FETCH_RETRY_ROUNDS);
+        let probe_count = is_reminder.into();
+        self.awaited = Some(AwaitedFetch { peer, after, is_reminder, probe_count, backoff });
+        effects.send(peer, Message::Fetch { after, through });
+    }
+
+    /// Handles the response to a probe of the slots after `after`. If those are still awaited, the
+    /// fetch or its response is lost.
+    fn on_probe_response(&mut self, peer: NodeId, after: Index) {
+        let is_lost = |awaited: &mut AwaitedFetch| {
+            awaited.peer == peer && awaited.after == after && awaited.probe_count > 0
+        };
+        if self.awaited.take_if(is_lost).is_some() {
+            self.fetched_after = None;
+            self.backoff = Backoff::new(FETCH_RETRY_ROUNDS);
         }
     }
 }
@@ -101,8 +151,15 @@ impl MultiPaxos {
         // Do not fetch from a leader that this node cannot hear.
         let is_leader_reachable = !self.config.options.elections
             || self.heartbeats.recent_chosen_index(self.promised.node).is_some();
+        let has_gap = self.leader_chosen > self.chosen_index && is_leader_reachable;
+        self.catch_up
+            .awaited
+            .take_if(|awaited| awaited.is_reminder && (has_gap || entries_arrived));
+        if self.await_fetch(effects) {
+            return;
+        }
         let backoff = &mut self.catch_up.backoff;
-        if self.leader_chosen > self.chosen_index && is_leader_reachable {
+        if has_gap {
             // The leader sends its chosen index after the accepts, so the missing slots will not
             // arrive unless fetched.
             if self.catch_up.fetched_after != Some(self.chosen_index) {
@@ -121,23 +178,53 @@ impl MultiPaxos {
         }
     }
 
+    /// Returns whether the response to the last fetch may still be in flight, and probes for it.
+    fn await_fetch(&mut self, effects: &mut Effects<Self>) -> bool {
+        let Some(mut awaited) = self.catch_up.awaited.take() else {
+            return false;
+        };
+        let AwaitedFetch { peer, after, .. } = awaited;
+        let is_reachable = if self.config.options.elections {
+            self.is_responsive(peer)
+        } else {
+            peer == self.promised.node
+        };
+        if after != self.chosen_index || !is_reachable {
+            return false;
+        }
+        if awaited.backoff.is_due() {
+            if awaited.probe_count >= PROBES_MAX {
+                return false;
+            }
+            awaited.probe_count += 1;
+            effects.send(peer, Message::Fetch { after, through: after });
+        }
+        self.catch_up.awaited = Some(awaited);
+        true
+    }
+
     /// A fetch would duplicate accepts that are merely slow. A follower that hears its leader sends
     /// an empty fetch as a reminder instead. The leader then repeats its chosen index behind those
     /// accepts, which shows whether they were lost.
+    ///
+    /// Only the leader retains slots for lagging nodes, so another peer is the last resort: it may
+    /// have to send a snapshot.
     fn remind_leader_or_fetch(
         &mut self,
         peer: NodeId,
         known_chosen: Index,
         effects: &mut Effects<Self>,
     ) {
-        if self.catch_up.reminder_count >= REMINDERS_MAX
-            || !self.heartbeats.confirmed_by_leader(self.promised)
-        {
+        // A node that was away during the election has not promised the leader's ballot yet.
+        let leader_ballot = self.promised.max(self.leader_ballot);
+        if !self.heartbeats.confirmed_by_leader(leader_ballot) {
             return self.fetch(peer, known_chosen, effects);
         }
+        if self.catch_up.reminder_count >= REMINDERS_MAX {
+            return self.fetch(leader_ballot.node, known_chosen, effects);
+        }
         self.catch_up.reminder_count += 1;
-        let (after, through) = (self.chosen_index, self.chosen_index);
-        effects.send(self.promised.node, Message::Fetch { after, through });
+        self.catch_up.send_fetch(leader_ballot.node, self.chosen_index, self.chosen_index, effects);
     }
 
     fn fetch(&mut self, peer: NodeId, known_chosen: Index, effects: &mut Effects<Self>) {
@@ -152,7 +239,7 @@ impl MultiPaxos {
         let through = known_chosen.min(gap_end);
         if through > after && peer != self.config.node {
             self.catch_up.fetched_after = Some(after);
-            effects.send(peer, Message::Fetch { after, through });
+            self.catch_up.send_fetch(peer, after, through, effects);
         }
     }
 
@@ -160,7 +247,7 @@ impl MultiPaxos {
         &mut self,
         from: NodeId,
         after: Index,
-        mut through: Index,
+        through: Index,
         effects: &mut Effects<Self>,
     ) {
         // No log is this long, and the next index would overflow.
@@ -168,14 +255,7 @@ impl MultiPaxos {
             return;
         }
         if through == after {
-            if let Role::Leader(leader) = &mut self.role
-                && let Some(window) = leader.window(from)
-            {
-                window.announced_chosen = None;
-                return;
-            }
-            // This node does not replicate to the sender, so nothing is in flight.
-            through = self.chosen_index;
+            return self.on_probe(from, after, effects);
         }
         if after < self.slots.base() {
             if let Some(through) = self.send_snapshot(from, effects) {
@@ -202,6 +282,23 @@ impl MultiPaxos {
         }
     }
 
+    /// Responds to an empty fetch, behind everything that is in flight to its sender.
+    fn on_probe(&mut self, from: NodeId, after: Index, effects: &mut Effects<Self>) {
+        if let Role::Leader(leader) = &mut self.role {
+            match leader.window(from) {
+                Some(window) => window.announced_chosen = None,
+                // A removed node gets no accepts and no chosen index, and so needs the entries.
+                None if after < self.chosen_index => {
+                    return self.on_fetch(from, after, self.chosen_index, effects);
+                }
+                None => {}
+            }
+        }
+        // The index tells the sender which of its fetches this response follows.
+        let chosen = after.min(self.chosen_index);
+        effects.send(from, Message::Learn { runs: Vec::new(), chosen });
+    }
+
     pub(crate) fn on_learn(
         &mut self,
         from: NodeId,
@@ -211,6 +308,9 @@ impl MultiPaxos {
     ) {
         if matches!(self.role, Role::Leader(_)) {
             return;
+        }
+        if runs.is_empty() {
+            return self.catch_up.on_probe_response(from, peer_chosen);
         }
         let previous_chosen = self.chosen_index;
         self.catch_up.entries_arrived = true;

@@ -32,8 +32,9 @@ use core::time::Duration;
 /// |---|---|---|
 /// | Paxos proposer or reader | one probe per peer | the probe is answered before the request |
 /// | Raft leader | its newest entry, or a no-op if that entry is large | the follower reports a gap |
-/// | Multi-Paxos leader | its newest entry, or a no-op if that entry is large and the window has room | a later slot is accepted first |
-/// | Multi-Paxos acceptor | an empty page of its promise | the candidate sees a gap and fetches it; for a 0.1.3 candidate, after 128 rounds |
+/// | Multi-Paxos leader | its newest entry, or the next entry or a no-op if that entry is large | a later slot is accepted first |
+/// | Multi-Paxos replica | a fetch of no slots | that fetch is answered before the earlier one; by a 0.1.4 leader, after 190 rounds |
+/// | Multi-Paxos acceptor | an empty page of its promise | the candidate sees a gap and fetches it |
 /// | 2PC coordinator | the `Prepare` without its work | the participant responds that it lacks the work |
 /// | node that calls a shard | one probe per shard | the shard's response does not list the request as pending; always if a 0.1.3 node leads the shard |
 /// | 3PC coordinator | the abort | never |

@@ -190,7 +190,9 @@ impl MultiPaxos {
         });
     }
 
-    pub(crate) fn on_snapshot_sent(&mut self, _through: Index) {
+    pub(crate) fn on_snapshot_sent(&mut self, from: NodeId) {
+        // The next fetch restarts the transfer if it has failed.
+        self.catch_up.stop_waiting_for(from);
         self.heartbeats.heard_from_leader |= self.leader_ballot != Ballot::ZERO;
     }
 

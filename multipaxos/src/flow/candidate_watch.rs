@@ -11,9 +11,8 @@ use consensus_core::{Ballot, Index, NodeId};
 
 /// Repeats of a prepare before the first probe. The first repeat may follow the prepare at once.
 const RETRIES_BEFORE_PROBE: u32 = 2;
-/// Candidates of releases up to 0.1.3 ignore probes. For them a page is resent after this many
-/// repeats, and after twice as many each time.
-const RETRIES_BEFORE_BLIND_RESEND: u32 = 128;
+/// The most repeats before the first probe of a page that was sent several times.
+const RETRIES_BEFORE_PROBE_MAX: u32 = 64;
 /// Rounds for which a repeated prepare shows that the candidate is active. Two, because the rounds of
 /// different nodes differ in length.
 const ACTIVE_ROUNDS: u8 = 2;
@@ -42,7 +41,6 @@ pub(crate) struct CandidateWatch {
     /// The highest slot after which the candidate has asked.
     asked_after: Index,
     sent_page: Option<SentPage>,
-    blind_resend_count: u32,
     /// Rounds for which this node does not campaign against the candidate.
     active_rounds: u8,
 }
@@ -67,10 +65,7 @@ impl CandidateWatch {
             return PrepareResponse::Page;
         };
         page.retry_count += 1;
-        if page.retry_count >> self.blind_resend_count >= RETRIES_BEFORE_BLIND_RESEND {
-            self.blind_resend_count += 1;
-            PrepareResponse::Page
-        } else if page.retry_count >= page.probe_from {
+        if page.retry_count >= page.probe_from {
             PrepareResponse::Probe { after: page.through }
         } else {
             PrepareResponse::Nothing
@@ -80,7 +75,7 @@ impl CandidateWatch {
     pub(crate) fn on_page_sent(&mut self, through: Index) {
         let previous_copy = self.sent_page.take().filter(|page| page.through == through);
         let probe_from = previous_copy.map_or(RETRIES_BEFORE_PROBE, |page| {
-            (2 * page.probe_from).min(RETRIES_BEFORE_BLIND_RESEND / 2)
+            (2 * page.probe_from).min(RETRIES_BEFORE_PROBE_MAX)
         });
         self.sent_page = Some(SentPage { through, retry_count: 0, probe_from });
     }

@@ -6,6 +6,9 @@
 //! or that a peer reports having heard directly. Such reports are not forwarded, because they could
 //! circulate forever.
 //!
+//! Omni-Paxos discards a response that arrives after its round. Here it counts as contact: on a full
+//! link every response is late, and an election would only add promises and copies to the queue.
+//!
 //! ```text
 //!   quorum lost            chain                 what the others see
 //!   b   d                  a --- b --- c         a hears from b that c leads, and that b
@@ -69,8 +72,10 @@ impl PendingWrites {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct PeerStatus {
     peer: NodeId,
-    /// Rounds since that response.
+    /// Rounds since that response arrived, or since other evidence that the link works both ways.
     rounds_ago: u64,
+    /// The newest round to which the peer has responded.
+    answered_round: u64,
     promised: Ballot,
     leader_ballot: Ballot,
     chosen_index: Index,
@@ -81,6 +86,7 @@ impl PeerStatus {
         Self {
             peer,
             rounds_ago: UNREACHABLE_AFTER_ROUNDS,
+            answered_round: 0,
             promised: Ballot::ZERO,
             leader_ballot: Ballot::ZERO,
             chosen_index: Index::ZERO,
@@ -158,6 +164,19 @@ impl HeartbeatState {
         }
     }
 
+    /// Notes evidence that the link to `node` works in both directions.
+    #[inline]
+    pub(crate) fn note_contact(&mut self, node: NodeId) {
+        if let Some(status) = self.peers.iter_mut().find(|status| status.peer == node) {
+            status.rounds_ago = 0;
+        }
+    }
+
+    /// Whether a response to `round` is too old to say that another node is alive.
+    const fn is_late(&self, round: u64) -> bool {
+        self.round.saturating_sub(round) >= UNREACHABLE_AFTER_ROUNDS
+    }
+
     /// Marks the peers for which `is_reachable` holds as reachable, and all others as unreachable.
     pub(crate) fn set_reachable(&mut self, is_reachable: impl Fn(NodeId) -> bool) {
         for status in &mut self.peers {
@@ -205,9 +224,13 @@ impl HeartbeatState {
     }
 
     /// The newest leader that a peer reports. Ignores reports that name `node` itself: those peers
-    /// have not noticed that it was preempted or restarted.
+    /// have not noticed that it was preempted or restarted. Also ignores late reports about a third node,
+    /// or a distant peer would delay every failover.
     fn leader_reported_by_peers(&self, node: NodeId) -> Ballot {
-        let reported_leaders = self.responsive_peers().map(|status| status.leader_ballot);
+        let current_reports = self.responsive_peers().filter(|status| {
+            status.leader_ballot.node == status.peer || !self.is_late(status.answered_round)
+        });
+        let reported_leaders = current_reports.map(|status| status.leader_ballot);
         let other_leaders = reported_leaders.filter(|leader| leader.node != node);
         other_leaders.max().unwrap_or_default()
     }
@@ -361,33 +384,27 @@ impl MultiPaxos {
         peer_chosen: Index,
         effects: &mut Effects<Self>,
     ) {
-        // The first release echoes the round together with the settings bits.
         let (accepts_quiescence, round) =
             (rest::is_acceptance(round), settings_check::round_number(round));
         let current_round = self.heartbeats.round;
         let are_ballots_valid = [peer_promise, peer_leader]
             .iter()
             .all(|ballot| *ballot == Ballot::ZERO || ballot.is_sound());
-        // The round length is tuned to the links between voters, so a distant learner may always
-        // respond late. Accept its late response, since no election depends on it. But ignore the
-        // leader that it reports, which may have failed since. Also require that it knows its own
-        // admission: otherwise the response may come from a lost disk.
-        let is_late = current_round.saturating_sub(round) >= UNREACHABLE_AFTER_ROUNDS;
-        let is_admitted_learner = || {
-            !self.memberships.is_voter(from)
-                && peer_chosen >= self.memberships.admission_index(from)
-        };
-        if round > current_round || !are_ballots_valid || is_late && !is_admitted_learner() {
+        // A late response may come from a lost disk, unless its sender knows of its own admission.
+        let is_late = self.heartbeats.is_late(round);
+        if round > current_round
+            || !are_ballots_valid
+            || is_late && peer_chosen < self.memberships.admission_index(from)
+        {
             return;
         }
-        let (rounds_ago, reported_leader) = match is_late {
-            true => (0, Ballot::ZERO),
-            false => (current_round - round, peer_leader),
-        };
         if let Some(status) = self.heartbeats.peers.iter_mut().find(|h| h.peer == from) {
-            status.rounds_ago = status.rounds_ago.min(rounds_ago);
-            (status.promised, status.leader_ballot) =
-                (status.promised.max(peer_promise), reported_leader);
+            status.rounds_ago = 0;
+            if round >= status.answered_round {
+                status.answered_round = round;
+                status.leader_ballot = peer_leader;
+            }
+            status.promised = status.promised.max(peer_promise);
             status.chosen_index = status.chosen_index.max(peer_chosen);
         }
         self.note_peer_ahead(from, peer_chosen);

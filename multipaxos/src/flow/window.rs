@@ -22,7 +22,7 @@ struct InFlightAccept {
 ///
 /// An accept counts as lost once a later one has been acknowledged. If nothing is acknowledged, the
 /// newest slot is resent with backoff, and its acknowledgement reveals which others were lost. A
-/// large slot is not resent: a no-op is proposed behind it. A link that is merely slow thus carries
+/// large slot is not resent: the next slot or a no-op is sent behind it. A link that is merely slow thus carries
 /// almost no duplicates.
 ///
 /// Invariant: `accepted_through` never decreases under one ballot.
@@ -45,6 +45,8 @@ pub(crate) struct Window {
     /// Accepts in flight, in send order.
     inflight: VecDeque<InFlightAccept>,
     inflight_bytes: usize,
+    /// Whether the next accept may exceed the limits, because it probes for lost ones.
+    pub(crate) has_room_for_probe: bool,
     /// Whether `inflight` may include retransmissions, and so be out of slot order.
     has_retransmissions: bool,
     /// Whether the acceptor has acknowledged anything since the last heartbeat.
@@ -73,6 +75,7 @@ impl Window {
             lost_ranges: Vec::new(),
             inflight: VecDeque::new(),
             inflight_bytes: 0,
+            has_room_for_probe: false,
             has_retransmissions: false,
             recently_acked: false,
             backoff: Backoff::new(RESEND_AFTER_SILENT_ROUNDS),
@@ -130,7 +133,9 @@ impl Window {
             true => 0,
             false => self.inflight.iter().filter(|accept| accept.is_split).count(),
         };
-        if self.inflight.len() - split_count >= accepts_max || self.inflight_bytes >= bytes_max {
+        let is_full =
+            self.inflight.len() - split_count >= accepts_max || self.inflight_bytes >= bytes_max;
+        if is_full && !self.has_room_for_probe {
             return None;
         }
         let unsent_range = (self.next <= last_proposed).then_some((self.next, last_proposed));
@@ -140,6 +145,7 @@ impl Window {
     /// Records that an accept for `first..=last` was sent.
     #[inline]
     pub(crate) fn on_sent(&mut self, first: Index, last: Index, payload_bytes: usize) {
+        self.has_room_for_probe = false;
         if first >= self.next {
             self.next = last.next();
         } else {

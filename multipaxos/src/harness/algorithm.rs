@@ -18,7 +18,7 @@ use alloc::{
 use bytes::Bytes;
 use consensus_core::{
     Algorithm, Ballot, Boot, Contract, DiskId, Epoch, Index, Lsn, Members, NodeId, RecoverError,
-    Timeouts,
+    Time, Timeouts,
     admission::{OwnDisk, Roster},
     contract::replicated_log::{Event, History, Member, Membership, Request},
     log::{Eviction, Run},
@@ -227,7 +227,7 @@ impl Algorithm for MultiPaxos {
         quorums.phase1_size().max(quorums.phase2_size())
     }
 
-    /// A heartbeat response must arrive within two rounds, and waits for disk writes at both ends.
+    /// A peer must respond within two rounds, and its response waits for disk writes at both ends.
     /// A round therefore lasts at least one and a half round trips, which leaves time for those
     /// writes.
     ///
@@ -237,6 +237,11 @@ impl Algorithm for MultiPaxos {
         let timeouts = Timeouts::fixed("heartbeat", heartbeat, heartbeat * 2 / 3);
         let are_defaults = heartbeat == defaults.heartbeat && options.campaign == defaults.campaign;
         Some(timeouts.stretched_when(are_defaults).behind_disks())
+    }
+
+    fn on_peer_alive(&mut self, _: Time, peer: NodeId) {
+        self.heartbeats.note_contact(peer);
+        self.heartbeats.heard_from_leader |= self.leader_ballot.node == peer;
     }
 
     fn is_awake(&self) -> bool {

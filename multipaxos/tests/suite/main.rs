@@ -1,6 +1,7 @@
 //! The tests of Multi-Paxos, in one binary because their shared code dominates compile time.
 
 mod cancelled;
+mod catch_up;
 mod checkpoints;
 mod cluster;
 mod connectivity;

@@ -121,18 +121,13 @@ fn a_lost_promise_costs_a_few_rounds_whatever_its_size() {
     }
 }
 
-/// A candidate of release 0.1.3 does not fetch the slots that a probe shows to be missing.
 #[test]
-fn a_candidate_that_ignores_probes_still_gets_a_lost_promise() {
-    for (is_loss_reported, rounds_max) in [(true, 2), (false, 150)] {
-        let (mut cluster, _) = orphan_a_command(3, 1 << 20, 2);
-        let (acceptor, candidate) = lose_first_page(&mut cluster);
-        if is_loss_reported {
-            cluster.input(acceptor, Input::Unreachable(NodeId(candidate)));
-        }
-        let delay = time_to_elect(&mut cluster, |cluster| {
-            cluster.network.retain(|(_, _, message)| !matches!(message, Message::Fetch { .. }));
-        });
-        assert!(delay < rounds_max * Options::default().heartbeat, "{delay:?}");
-    }
+fn a_lost_connection_makes_an_acceptor_resend_its_promise_without_a_probe() {
+    let (mut cluster, _) = orphan_a_command(3, 1 << 20, 2);
+    let (acceptor, candidate) = lose_first_page(&mut cluster);
+    cluster.input(acceptor, Input::Unreachable(NodeId(candidate)));
+    let delay = time_to_elect(&mut cluster, |cluster| {
+        cluster.network.retain(|(_, _, message)| !matches!(message, Message::Fetch { .. }));
+    });
+    assert!(delay < 2 * Options::default().heartbeat, "{delay:?}");
 }
