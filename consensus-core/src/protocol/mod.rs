@@ -9,5 +9,6 @@ pub(crate) mod interface;
 pub mod options;
 pub mod queue_progress;
 pub mod rest;
+pub(crate) mod round_trip;
 pub(crate) mod timeouts;
 pub(crate) mod unsynced;

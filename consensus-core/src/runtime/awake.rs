@@ -17,7 +17,7 @@ use core::{
 /// groups.
 const DELAY_PER_GROUP: Duration = Duration::from_micros(200);
 /// The longest round trip to which timeouts adapt.
-const QUEUEING_DELAY_MAX: Duration = super::timeout_scaler::ROUND_TRIP_MAX;
+const QUEUEING_DELAY_MAX: Duration = crate::protocol::round_trip::ROUND_TRIP_MAX;
 
 /// Counts the groups of one node that are [awake](crate::Algorithm::is_awake), for [`Context::among`](super::Context::among). Cheap to
 /// clone.

@@ -30,6 +30,7 @@ use crate::{
     Algorithm, Boot, Contract, Effects, Epoch, Gate, Index, Lsn, Members, NodeId, Timeouts, Wire,
     admission::{OwnDisk, Roster},
     driver::timers::TimerQueue,
+    protocol::round_trip::RoundTripChoice,
     service::{Group, Service},
     storage::{Disk, GroupRecords, Recovered},
 };
@@ -240,8 +241,10 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
     let (membership_tx, membership_rx) = watch::channel(None);
     let (timeout_updater, configured_timeouts) =
         TimeoutUpdater::new::<A>(&parts.protocol, parts.members.clone(), node);
+    let round_trip_choice = RoundTripChoice::new::<A>(&parts.protocol, &parts.members);
     let mut timeout_scaler =
         TimeoutScaler::new(configured_timeouts, parts.members, membership_rx.clone());
+    timeout_scaler.round_trip_choice = round_trip_choice;
     timeout_scaler.awake_registration =
         awake_groups.filter(|_| A::CONTRACT == Contract::ReplicatedLog).map(AwakeGroups::register);
     let snapshot_reports = snapshots.as_ref().map(|snapshots| snapshots.reports.clone());

@@ -35,7 +35,7 @@ impl<T: Copy + Ord + Hash> StretchedTimers<T> {
     ) -> Time {
         let deadline = now + scaler.scale_timeout(base_delay);
         if scaler.is_worth_resampling(base_delay) {
-            let round_trip = scaler.round_trip();
+            let round_trip = scaler.adapted_round_trip();
             self.0.insert(timer, StretchedTimer { base_delay, round_trip, deadline });
         }
         deadline
@@ -59,12 +59,12 @@ impl<T: Copy + Ord + Hash> StretchedTimers<T> {
     /// whole new timeout, because a response may have been sent while the link was slow.
     pub(super) fn shorten(&mut self, now: Time, scaler: &TimeoutScaler, queue: &mut TimerQueue<T>) {
         self.0.retain(|timer, stretched| {
-            if 2 * scaler.round_trip() > stretched.round_trip {
+            if 2 * scaler.adapted_round_trip() > stretched.round_trip {
                 return true;
             }
             let new_deadline = now + scaler.scale_timeout(stretched.base_delay);
             stretched.deadline = stretched.deadline.min(new_deadline);
-            stretched.round_trip = scaler.round_trip();
+            stretched.round_trip = scaler.adapted_round_trip();
             queue.set(*timer, stretched.deadline);
             scaler.is_worth_resampling(stretched.base_delay)
         });

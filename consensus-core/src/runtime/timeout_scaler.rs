@@ -2,9 +2,8 @@
 //! when round trips are long.
 //!
 //! The transport measures the round trip to each peer, even before any election. The slowest path
-//! to a voter determines the factor, because after other voters have failed, any voter's response
-//! may be needed. All nodes of a group arrive at similar factors, because no path is slower than a
-//! detour through a third node. The factors need not be equal; see
+//! to a voter that [may soon be needed](crate::protocol::round_trip) determines the factor. The
+//! factors of a group's nodes need not be equal; see
 //! [`Algorithm::timeouts`](crate::Algorithm::timeouts).
 //!
 //! A path counts as slower only after it has been slower for at least half a second, so a burst in
@@ -25,7 +24,11 @@
 //! Timeouts that an operator changes at run time are applied here too; see [`super::timeouts`].
 
 use super::{awake::AwakeRegistration, timeouts::ConfiguredTimeouts};
-use crate::{Members, NodeId, Time, Timeouts, service::Group};
+use crate::{
+    Members, NodeId, Time, Timeouts,
+    protocol::round_trip::{ROUND_TRIP_MAX, RoundTripChoice},
+    service::Group,
+};
 use alloc::{sync::Arc, vec::Vec};
 use core::time::Duration;
 use tokio::sync::watch;
@@ -34,9 +37,6 @@ use tokio::sync::watch;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// A path's round trip is the minimum over the last one to two windows of this length.
 const ROUND_TRIP_WINDOW: Duration = Duration::from_millis(500);
-/// The longest round trip to which timeouts adapt. An unbounded queue must not delay the failover
-/// from a dead leader forever.
-pub(super) const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
 /// How long the last sync times stay valid. An idle node has no newer ones, and its disk may have
 /// recovered.
 const SYNC_SAMPLE_TTL: Duration = Duration::from_secs(60);
@@ -120,12 +120,17 @@ pub(super) struct TimeoutScaler {
     membership: watch::Receiver<Option<Arc<Group>>>,
     /// `None` if the group is the only one on its node, or is not a replicated log.
     pub(super) awake_registration: Option<AwakeRegistration>,
+    pub(super) round_trip_choice: RoundTripChoice,
+    /// Whether the protocol knew a leader at the last sample.
+    pub(super) has_leader: bool,
     paths: Vec<PeerPath>,
     next_sample_at: Time,
     timeout_factor: f64,
     /// The factor by which the number of awake groups lengthens heartbeat periods.
     period_factor: f64,
     /// The round trip to which the timeouts are currently adapted.
+    adapted_round_trip: Duration,
+    /// See [`Self::round_trip`].
     round_trip: Duration,
     /// The durations of the last two syncs, newest first.
     recent_sync_times: [Duration; 2],
@@ -137,7 +142,7 @@ pub(super) struct TimeoutScaler {
 }
 
 impl TimeoutScaler {
-    pub(super) const fn new(
+    pub(super) fn new(
         configured_timeouts: Option<ConfiguredTimeouts>,
         initial_members: Members,
         membership: watch::Receiver<Option<Arc<Group>>>,
@@ -147,10 +152,13 @@ impl TimeoutScaler {
             initial_members,
             membership,
             awake_registration: None,
+            round_trip_choice: RoundTripChoice::default(),
+            has_leader: false,
             paths: Vec::new(),
             next_sample_at: Time::ZERO,
             timeout_factor: 1.0,
             period_factor: 1.0,
+            adapted_round_trip: Duration::ZERO,
             round_trip: Duration::ZERO,
             recent_sync_times: [Duration::ZERO; 2],
             last_sync_at: Time::ZERO,
@@ -196,7 +204,7 @@ impl TimeoutScaler {
     pub(super) fn is_worth_resampling(&self, delay: Duration) -> bool {
         self.timeout_factor > 1.0
             && self.configured_timeouts.as_ref().is_some_and(|configured_timeouts| {
-                let factor = configured_timeouts.timeouts().stretch(self.round_trip);
+                let factor = configured_timeouts.timeouts().stretch(self.adapted_round_trip);
                 scale_duration(delay, factor).saturating_sub(delay) > 2 * SAMPLE_INTERVAL
             })
     }
@@ -221,7 +229,7 @@ impl TimeoutScaler {
         let factor_for = |round_trip: Duration| {
             timeouts.stretch((round_trip + queueing_delay).min(ROUND_TRIP_MAX))
         };
-        self.timeout_factor = factor_for(self.round_trip);
+        self.timeout_factor = factor_for(self.adapted_round_trip);
         // Raise the period gradually, because the other members may notice the load later. A group
         // that one request has woken must also quiesce again soon, or the many awake groups would
         // keep each other awake.
@@ -234,8 +242,16 @@ impl TimeoutScaler {
             }
         }
         // If no voter is connected, the last known value is the best estimate.
-        let slowest_path = self.slowest_voter_path()?;
-        let (peer, round_trip) = (slowest_path.peer, slowest_path.round_trip());
+        let (voter_count, voter_paths) = self.voter_paths();
+        let (peer, round_trip) = *voter_paths.iter().max_by_key(|(_, round_trip)| *round_trip)?;
+        let mut voter_round_trips: Vec<_> =
+            voter_paths.into_iter().map(|(_, round_trip)| round_trip).collect();
+        let needed_round_trip = self.round_trip_choice.choose(
+            now,
+            &mut voter_round_trips,
+            voter_count,
+            self.has_leader,
+        );
         let max_round_trip = timeouts.round_trip_max();
         let includes_disk_time =
             timeouts.wait_for_disks() && now.since(self.last_sync_at) < SYNC_SAMPLE_TTL;
@@ -245,9 +261,11 @@ impl TimeoutScaler {
             }
             _ => Duration::ZERO,
         };
-        let response_time = round_trip + disk_write_time.saturating_sub(max_round_trip);
+        let disk_excess = disk_write_time.saturating_sub(max_round_trip);
+        let response_time = round_trip + disk_excess;
         self.round_trip = response_time.min(ROUND_TRIP_MAX);
-        self.timeout_factor = factor_for(self.round_trip);
+        self.adapted_round_trip = (needed_round_trip + disk_excess).min(ROUND_TRIP_MAX);
+        self.timeout_factor = factor_for(self.adapted_round_trip);
         let tolerated_round_trip = match timeouts.are_stretched() {
             true => timeouts.round_trip_max().max(ROUND_TRIP_MAX),
             false => timeouts.round_trip_max(),
@@ -264,15 +282,25 @@ impl TimeoutScaler {
         Some(TimeoutWarning { timeouts, peer, round_trip, disk_write_time })
     }
 
-    /// The slowest path to a voter. Learners take no part in decisions.
-    fn slowest_voter_path(&self) -> Option<&PeerPath> {
+    /// The number of voters, and the round trips to the connected ones. Learners take no part in
+    /// decisions.
+    fn voter_paths(&self) -> (usize, Vec<(NodeId, Duration)>) {
         let membership = self.membership.borrow();
         let is_voter = |peer| match &*membership {
             Some(membership) => membership.is_voter(peer),
             None => self.initial_members.contains(peer),
         };
         let voter_paths = self.paths.iter().filter(|path| is_voter(path.peer));
-        voter_paths.max_by_key(|path| path.round_trip())
+        let voter_count = match &*membership {
+            Some(membership) => membership.members.voters.len(),
+            None => self.initial_members.count(),
+        };
+        (voter_count, voter_paths.map(|path| (path.peer, path.round_trip())).collect())
+    }
+
+    /// The round trip to which the timeouts are adapted.
+    pub(super) const fn adapted_round_trip(&self) -> Duration {
+        self.adapted_round_trip
     }
 
     /// The longest round trip to a voter, including the excess of slow disks and capped at
