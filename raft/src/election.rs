@@ -87,6 +87,16 @@ impl Raft {
         }
     }
 
+    /// Counts `peer` as heard, although a large message holds up the link to it. This confirms no
+    /// read and renews no lease, because those need the response to a heartbeat round.
+    pub(crate) fn note_contact(&mut self, peer: NodeId) {
+        if let Some(progress) = self.progress_of(peer) {
+            progress.active = true;
+        } else if self.leader == Some(peer) && matches!(self.role, Role::Follower) {
+            self.heard_from_leader = true;
+        }
+    }
+
     /// Asks for pre-votes, which changes no durable state on any node.
     fn pre_campaign(&mut self, effects: &mut Effects<Self>) {
         self.role = Role::PreCandidate { granted_by: vec![self.config.node] };

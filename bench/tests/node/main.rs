@@ -28,6 +28,7 @@ mod lone_node;
 mod misuse;
 mod parts;
 mod saved_states;
+mod slow_links;
 mod state_on_disk;
 mod stores;
 mod transfers;

@@ -10,7 +10,7 @@ use alloc::{boxed::Box, string::String, string::ToString, vec, vec::Vec};
 use bytes::Bytes;
 use consensus_core::{
     Algorithm, Boot, Contract, DiskId, Epoch, Index, Lsn, Members, NodeId, Protocol, RecoverError,
-    Timeouts,
+    Time, Timeouts,
     admission::{OwnDisk, Roster},
     contract::replicated_log::{Event, History, LogView, Member, Membership, Request, SnapshotId},
     log::{Eviction, Run},
@@ -275,6 +275,10 @@ impl Algorithm for Raft {
     /// shorter timeouts.
     fn is_stretched(timer: Timer) -> bool {
         timer != Timer::Heartbeat
+    }
+
+    fn on_peer_alive(&mut self, _: Time, peer: NodeId) {
+        self.note_contact(peer);
     }
 
     fn is_awake(&self) -> bool {

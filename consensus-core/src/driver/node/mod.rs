@@ -4,6 +4,14 @@
 //! messages and events. Each protocol crate re-exports these types and has a complete program in
 //! `examples/standalone.rs`. Snapshots and membership are in `docs/guides/own-transport.md`.
 //!
+//! # Slow links
+//!
+//! Raft and Multi-Paxos need only one ordered connection per peer, and adapt default timeouts to its
+//! round trip. A message above 4 KiB is announced, and both ends count each other as alive while it
+//! crosses the link. If its sender fails meanwhile, the receiver waits three times as long as the
+//! link's measured rate explains, unless you call [`Node::report_unreachable`]. A first message that
+//! takes over 10 s, or a sudden drop in the rate, may cause an election.
+//!
 //! # Snapshot transfers
 //!
 //! A leader retains up to `keep_bytes` (64 MiB) of log for a lagging peer. A peer that is further
@@ -31,6 +39,7 @@ mod error;
 mod founding;
 mod handovers;
 mod journal;
+mod links;
 mod log;
 mod member_changes;
 mod peers;
@@ -68,6 +77,7 @@ use checkpoints::Checkpoints;
 use core::{fmt, time::Duration};
 use founding::Origin;
 use journal::{Journal, Metadata, StateEnd, Stored};
+use links::Links;
 use log::LogState;
 use peers::Peers;
 use saves::Saves;
@@ -278,7 +288,8 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             OwnDisk::replacement(metadata.disk)
         };
         protocol.set_own_disk(own_disk);
-        let peers = Peers::new(metadata, own_disk, settings, &protocol);
+        let links = Links::new::<P>(&options.protocol, &members);
+        let peers = Peers::new(metadata, own_disk, settings, &protocol, links);
         let position = options.seed.wrapping_add(metadata.node.0.into());
         let snapshots = Snapshots::new(snapshot, options.compact_bytes, position);
         Ok((protocol, peers, LogState::new(snapshots), checkpoints))
@@ -375,8 +386,8 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             self.reclaim_target.map(|_| self.now + RECLAIM_INTERVAL)
         };
         let earlier_of = |a: Option<Time>, b: Option<Time>| a.min(b).or(a).or(b);
-        let deadline =
-            earlier_of(self.timers.next(), earlier_of(self.write_deadline, work_deadline))?;
+        let timer_deadline = earlier_of(self.timers.next(), self.peers.links.deadline());
+        let deadline = earlier_of(timer_deadline, earlier_of(self.write_deadline, work_deadline))?;
         Some(deadline.since(Time::ZERO))
     }
 

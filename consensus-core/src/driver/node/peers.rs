@@ -8,6 +8,7 @@ use super::{
     DropReason,
     founding::Origin,
     journal::{Metadata, RETAINED_BUFFER_BYTES},
+    links::{Links, UNANNOUNCED_BYTES_MAX, announcement_of},
 };
 use crate::{
     Algorithm, Contract, DecodeError, Decoder, DiskId, Field, Index, Lsn, NodeId,
@@ -22,12 +23,15 @@ const HEADER_VERSION: u8 = 1;
 /// such messages.
 const CLUSTER_HEADER_VERSION: u8 = 2;
 
-/// The body is a message of the protocol. The other kinds transfer snapshots.
+/// The body is a message of the protocol. The other kinds transfer snapshots, or watch links.
 pub(super) const KIND_PROTOCOL: u8 = 1;
 
 /// Listed among the settings by a node that pulls snapshots in chunks. Release 0.1.3 ignores
 /// unknown settings, but would reject another header version.
 const PULLS_SNAPSHOTS: &str = "pull";
+
+/// Listed by a node that knows the messages of `links.rs`. Release 0.1.4 would count them as malformed.
+const WATCHES_LINKS: &str = "links";
 
 #[derive(Default)]
 struct Peer {
@@ -47,6 +51,7 @@ struct Peer {
     bootstrap_block: u64,
     /// `None` until a header was accepted.
     pulls_snapshots: Option<bool>,
+    watches_links: bool,
 }
 
 impl Peer {
@@ -81,6 +86,7 @@ pub(super) struct Peers {
     pub(super) held_lsn: Lsn,
     dropped_messages: BTreeMap<NodeId, (u64, DropReason)>,
     buffer: Vec<u8>,
+    pub(super) links: Links,
 }
 
 fn rosters<P: Algorithm>(protocol: &P) -> Option<Vec<Roster>> {
@@ -93,10 +99,12 @@ impl Peers {
         disk: OwnDisk,
         mut settings: Vec<(&str, String)>,
         protocol: &P,
+        links: Links,
     ) -> Self {
         settings.insert(0, ("protocol", P::NAME.into()));
         if P::CONTRACT == Contract::ReplicatedLog {
             settings.push((PULLS_SNAPSHOTS, String::new()));
+            settings.push((WATCHES_LINKS, String::new()));
         }
         let settings = settings.into_iter().map(|(name, value)| (name.into(), value));
         Self {
@@ -112,6 +120,7 @@ impl Peers {
             held_lsn: Lsn::ZERO,
             dropped_messages: BTreeMap::new(),
             buffer: Vec::new(),
+            links,
         }
     }
 
@@ -134,6 +143,10 @@ impl Peers {
 
     pub(super) fn pulls_snapshots(&self, id: NodeId) -> Option<bool> {
         self.peer(id)?.pulls_snapshots
+    }
+
+    pub(super) fn reads_link_messages(&self, id: NodeId) -> bool {
+        self.peer(id).is_some_and(|peer| peer.watches_links)
     }
 
     /// Whether messages that wait for records after `durable_lsn` may be meant for an earlier disk.
@@ -171,6 +184,20 @@ impl Peers {
             _ => self.encode_header(to),
         }
         &mut self.buffer
+    }
+
+    /// Sends the message in the buffer, after an announcement if it is large.
+    #[inline]
+    pub(super) fn send_message(
+        &self,
+        to: NodeId,
+        header_len: usize,
+        send: &mut impl FnMut(NodeId, &[u8]),
+    ) {
+        if self.buffer.len() > UNANNOUNCED_BYTES_MAX && self.reads_link_messages(to) {
+            send(to, &announcement_of(&self.buffer, header_len));
+        }
+        send(to, &self.buffer);
     }
 
     pub(super) fn shrink_buffer(&mut self) {
@@ -264,6 +291,7 @@ impl Peers {
         }
         peer.set_admitted_disk(Some(sender_disk), self.held_lsn);
         peer.pulls_snapshots = Some(sender_settings.contains_key(PULLS_SNAPSHOTS));
+        peer.watches_links = sender_settings.contains_key(WATCHES_LINKS);
         // Checked last, or two nodes that each know the other's old disk would never recover.
         if receiver_disk.is_some_and(|disk| disk != self.disk.id()) {
             return Err(DropReason::ReceiverReplaced);

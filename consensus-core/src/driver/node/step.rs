@@ -3,6 +3,7 @@
 use super::{
     EventOf, Node, NodeError, NodeProtocol, QueuedInput, Store,
     adapter::Adapter as _,
+    links::LINK_KINDS,
     log::LogState,
     peers::{KIND_PROTOCOL, Peers},
 };
@@ -35,9 +36,10 @@ impl<P: NodeProtocol, F: FnMut(NodeId, &[u8])> Outlet<P::Message, P::Event>
             return;
         }
         let buffer = self.peers.begin_message(to);
+        let header_len = buffer.len();
         buffer.push(KIND_PROTOCOL);
         message.encode(buffer);
-        (self.send)(to, buffer);
+        self.peers.send_message(to, header_len, self.send);
     }
 
     #[inline]
@@ -114,6 +116,9 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         self.queued_inputs = queued_inputs;
         if self.has_unsaved_state() {
             self.advance_save()?;
+        }
+        if Self::IS_LOG && self.peers.links.has_work(now) {
+            self.advance_links(&mut send);
         }
         if self.timers.next().is_some_and(|deadline| deadline <= now) {
             // The inputs may have reset or cancelled the expired timers.
@@ -205,6 +210,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             QueuedInput::ChangeMembers(token, changes) => self.begin_member_change(token, changes),
             QueuedInput::Unreachable(peer) => {
                 self.log.transfers.on_unreachable(peer);
+                self.peers.links.on_unreachable(peer);
                 self.handle(Input::Unreachable(peer));
             }
             QueuedInput::Start => {
@@ -228,8 +234,14 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         };
         let result = match message.get(header_len).copied() {
             Some(KIND_PROTOCOL) => {
+                if Self::IS_LOG {
+                    self.peers.links.on_protocol_message(from, message.len(), self.now);
+                }
                 message.advance(header_len + 1);
                 Wire::decode(message).map(|message| self.handle(Input::Receive { from, message }))
+            }
+            Some(kind) if Self::IS_LOG && LINK_KINDS.contains(&kind) => {
+                self.on_link_message(from, message.slice(header_len..))
             }
             Some(_) if Self::IS_LOG => self.on_transfer_message(from, message.slice(header_len..)),
             Some(kind) => Err(DecodeError::UnknownKind { kind, what: "message" }),
@@ -336,7 +348,11 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     fn update_timers(&mut self) {
         hot_vec::drain_each(&mut self.stepper.effects.timers, |(timer, delay)| match delay {
             Some(delay_range) => {
-                self.timers.set(timer, self.now + draw_delay(&mut self.rng_state, delay_range))
+                let mut delay = draw_delay(&mut self.rng_state, delay_range);
+                if Self::IS_LOG && P::is_stretched(timer) {
+                    delay = self.peers.links.scale_timeout(delay);
+                }
+                self.timers.set(timer, self.now + delay)
             }
             None => self.timers.cancel(timer),
         });
