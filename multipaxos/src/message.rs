@@ -118,7 +118,8 @@ pub enum Message {
         chosen: Index,
     },
     /// A replica requests chosen entries that it lacks. An empty range probes for a lost
-    /// response: it gets an empty `Learn`, and a leader also repeats its chosen index. A candidate requests the slots of a lost `Promise` in the same way.
+    /// response: it gets an empty `Learn`, and a leader also repeats its chosen index. A candidate
+    /// requests the slots of a lost `Promise` in the same way.
     Fetch {
         /// The replica has all slots up to this one.
         after: Index,

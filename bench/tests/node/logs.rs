@@ -91,6 +91,30 @@ fn a_lost_store_is_replaced_despite_any_crash<P: Log>() {
     }
 }
 
+fn a_committed_change_survives_the_loss_of_the_leader<P: Log>() {
+    for sync_mode in [SyncMode::Immediate, SyncMode::Late] {
+        let (mut cluster, leader, follower) = start_cluster::<P>(P::cheap_membership_options(), 5);
+        cluster.crash_points.sync_mode.set(sync_mode);
+        change_membership(&mut cluster, MemberChange::Demote(follower), |members| {
+            members.voters.len() == 2
+        });
+        cluster.run_ticks(50);
+        cluster.history.change_results.clear();
+        cluster.node(leader).change_members(CHANGE_TOKEN, [MemberChange::Promote(follower)]);
+        for _ in 0..200 {
+            if cluster.history.change_results.is_empty() {
+                cluster.run_ticks(1);
+            }
+        }
+        assert!(matches!(cluster.history.change_results[..], [LogEvent::MembersCommitted { .. }]));
+        // The leader's last messages are lost, and the others keep only what is durable.
+        cluster.isolated_node = Some(leader);
+        cluster.running_nodes.clear();
+        MEMBERS.into_iter().filter(|id| *id != leader).for_each(|id| cluster.restart(id));
+        cluster.complete_operations(2);
+    }
+}
+
 fn a_wiped_node_completes_no_quorum<P: Log>() {
     let (mut cluster, leader, wiped_node) = start_cluster::<P>(P::Options::default(), 1);
     cluster.running_nodes.clear();
@@ -280,6 +304,7 @@ for_both_logs!(
     overlapping_changes_each_end_once,
     a_membership_change_returns_its_token,
     a_lost_store_is_replaced_despite_any_crash,
+    a_committed_change_survives_the_loss_of_the_leader,
     a_wiped_node_completes_no_quorum,
     a_deposed_leader_resolves_its_proposals,
     a_snapshot_carries_only_the_committed_membership

@@ -241,6 +241,21 @@ impl Field for Member {
     }
 }
 
+/// Whether the voters can continue without those of the previous membership.
+///
+/// In Multi-Paxos, the previous voters decide the slots before a change takes effect. They are
+/// needed until a quorum of the new voters durably knows those slots to be chosen.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Handover {
+    /// This node waits for no voter.
+    Complete,
+    /// This node waits for the reports of the new voters.
+    InProgress,
+    /// This node lacks such reports, and reaches no quorum.
+    Stalled,
+}
+
 /// All members of a group. While `outgoing` is not empty, both sets of voters must agree.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Membership {

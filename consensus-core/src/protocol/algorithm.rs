@@ -7,7 +7,7 @@ use crate::{
     admission::{OwnDisk, Roster},
     contract::{
         atomic_commit::{self, Transaction, Unresolved},
-        replicated_log::{History, LogView, SnapshotId},
+        replicated_log::{Handover, History, LogView, SnapshotId},
     },
     fault::FaultKind,
     log::{Eviction, Run},
@@ -276,6 +276,11 @@ pub trait Algorithm: Protocol<Config: Clone, Status: fmt::Debug> + fmt::Debug + 
     /// indexes. Drivers read it after every batch, so it must be cheap.
     fn rosters_version(&self) -> u64 {
         0
+    }
+
+    /// Whether a [settled](Roster::is_settled) membership still depends on the previous voters.
+    fn handover(&self) -> Handover {
+        Handover::Complete
     }
 
     /// The log, for bootstrapping a new group if this one is lost. `None` if there is no log,

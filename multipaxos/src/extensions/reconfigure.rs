@@ -19,7 +19,7 @@ use crate::{
 use alloc::{boxed::Box, sync::Arc};
 use consensus_core::{
     Early, Effects, Index, NodeId, Since, Token,
-    contract::replicated_log::{Event, MemberChange, Membership, Reason},
+    contract::replicated_log::{Event, Handover, MemberChange, Membership, Reason},
 };
 
 impl MultiPaxos {
@@ -75,11 +75,7 @@ impl MultiPaxos {
         let Some(handover_index) = self.handover_index else {
             return;
         };
-        let (node, configuration) = (self.config.node, self.memberships.current_configuration());
-        let has_all_slots = |voter| {
-            voter == node || self.heartbeats.highest_reported_chosen(voter) >= handover_index
-        };
-        if !configuration.has_enough(configuration.quorums.phase2_size(), has_all_slots) {
+        if !self.is_known_to_quorum(handover_index) {
             return;
         }
         self.handover_index = None;
@@ -87,6 +83,31 @@ impl MultiPaxos {
             let (index, members) = self.memberships.reported_membership();
             // Waits for pending writes, because this node counted its own disk.
             effects.emit(Event::MembersChanged { index, members });
+        }
+    }
+
+    /// Whether a quorum of the current voters knows the slots up to `index` to be chosen.
+    fn is_known_to_quorum(&self, index: Index) -> bool {
+        let configuration = self.memberships.current_configuration();
+        configuration.has_enough(configuration.quorums.phase2_size(), |voter| {
+            voter == self.config.node || self.heartbeats.highest_reported_chosen(voter) >= index
+        })
+    }
+
+    /// A leader checks the reports even without a `handover_index`, because it may have been
+    /// elected in the middle of a handover.
+    pub(crate) fn handover_status(&self) -> Handover {
+        let last_former_slot = self.memberships.current_configuration().first_slot.previous();
+        let is_leader_waiting = matches!(self.role, Role::Leader(_))
+            && self.config.options.elections
+            && !(self.is_known_to_quorum(last_former_slot)
+                && self.heartbeats.writes.membership_record.is_durable());
+        if self.handover_index.is_none() && !is_leader_waiting {
+            Handover::Complete
+        } else if self.heartbeats.quorum_connected {
+            Handover::InProgress
+        } else {
+            Handover::Stalled
         }
     }
 

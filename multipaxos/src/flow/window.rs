@@ -22,8 +22,8 @@ struct InFlightAccept {
 ///
 /// An accept counts as lost once a later one has been acknowledged. If nothing is acknowledged, the
 /// newest slot is resent with backoff, and its acknowledgement reveals which others were lost. A
-/// large slot is not resent: the next slot or a no-op is sent behind it. A link that is merely slow thus carries
-/// almost no duplicates.
+/// large slot is not resent: the next slot or a no-op is sent behind it. A link that is merely slow
+/// thus carries almost no duplicates.
 ///
 /// Invariant: `accepted_through` never decreases under one ballot.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

@@ -20,7 +20,7 @@ use consensus_core::{
     Algorithm, Ballot, Boot, Contract, DiskId, Epoch, Index, Lsn, Members, NodeId, RecoverError,
     Time, Timeouts,
     admission::{OwnDisk, Roster},
-    contract::replicated_log::{Event, History, Member, Membership, Request},
+    contract::replicated_log::{Event, Handover, History, Member, Membership, Request},
     log::{Eviction, Run},
     options::apply_in_scenario,
     service::{
@@ -302,6 +302,10 @@ impl Algorithm for MultiPaxos {
 
     fn rosters(&self) -> Vec<Roster> {
         vec![self.roster()]
+    }
+
+    fn handover(&self) -> Handover {
+        self.handover_status()
     }
 
     #[inline]

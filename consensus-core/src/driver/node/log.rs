@@ -15,7 +15,7 @@ use crate::{
     Algorithm, Epoch, Index, NodeId, Token,
     contract::leadership::Leadership,
     contract::replicated_log::{
-        Event, Manifest, Member, MemberChange, Membership, Reason, Request,
+        Event, Handover, Manifest, Member, MemberChange, Membership, Reason, Request,
     },
     log::{Commands, EntryKind, Run},
 };
@@ -75,7 +75,7 @@ pub enum LogEvent {
     /// The nodes that the transport must reach. The change may not be committed yet: see
     /// [`Node::committed_members`].
     MembersChanged(Box<Membership>),
-    /// This [`Node::change_members`] is committed and in force.
+    /// This [`Node::change_members`] is committed and in force. The previous voters are no longer needed.
     #[non_exhaustive]
     MembersCommitted {
         /// The change.
@@ -184,7 +184,8 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
         let roster = self.protocol.rosters().pop()?;
         let is_known =
             roster.index > Index::ZERO || self.journal.metadata.members.contains(&self.id());
-        (is_known && roster.is_settled()).then_some(roster.members)
+        let is_complete = roster.is_settled() && self.protocol.handover() == Handover::Complete;
+        (is_known && is_complete).then_some(roster.members)
     }
 
     /// Hands the leadership to `to`, or else to the most up-to-date follower. The token comes back in

@@ -3,7 +3,7 @@
 use super::{LogEvent, Node, NodeProtocol, Store, adapter::Adapter as _};
 use crate::{
     Epoch, Index, Token,
-    contract::replicated_log::{LogRole, MemberChange, Request},
+    contract::replicated_log::{Handover, LogRole, MemberChange, Request},
     log::Run,
 };
 use alloc::vec::Vec;
@@ -56,13 +56,17 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     #[cold]
     pub(super) fn end_member_changes(&mut self) {
         let is_settled = self.protocol.rosters().iter().all(|roster| roster.is_settled());
+        let handover = self.protocol.handover();
         let leader_view = self.protocol.view().filter(|view| view.role == LogRole::Leader);
         let led_epoch = leader_view.map(|view| view.epoch);
         // A held event may be the change's rejection or its commit.
         let has_held_events = !self.stepper.effects.events.is_empty();
         self.log.member_changes.0.retain(|&OpenChange { token, epoch, is_committed, .. }| {
-            let event = if is_committed && is_settled {
+            let event = if is_committed && is_settled && handover == Handover::Complete {
                 LogEvent::MembersCommitted { token }
+            } else if is_committed && handover == Handover::InProgress {
+                // A leader that has removed itself steps down before the reports arrive.
+                return true;
             } else if led_epoch != Some(epoch) && !has_held_events {
                 LogEvent::OutcomeUnknown { token }
             } else {
