@@ -267,7 +267,9 @@ impl MultiPaxos {
             return;
         }
         // The acceptor's heartbeat responses may wait behind its pages.
-        self.heartbeats.note_contact(from);
+        if self.config.options.elections {
+            self.heartbeats.note_contact(from);
+        }
         if planted!(self.config.options, TrimmedSaysNothing) {
             page.after = Index::ZERO;
         }

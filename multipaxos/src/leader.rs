@@ -506,7 +506,7 @@ impl MultiPaxos {
         }
         // Heartbeats may wait behind a long queue of accepts. A leader whose own disk hangs must
         // still lose contact, so that it steps down.
-        if last <= leader.persisted_index {
+        if self.config.options.elections && last <= leader.persisted_index {
             self.heartbeats.note_contact(from);
         }
         if let Some(window) = leader.windows.iter_mut().find(|w| w.peer == from) {
