@@ -91,8 +91,9 @@ pub fn rows() -> Result<Vec<Row>, String> {
         measure_writes("writes to two shards", &ShardedTransaction::writing(2))?,
         measure_writes("writes to three shards", &ShardedTransaction::writing(3))?,
         measure_writes("two-phase commit of two machines, not replicated", &PlainTwoPhase)?,
-        measure_reads("reads of one shard", 1)?,
-        measure_reads("reads of two shards", 2)?,
+        measure_reads("reads of one shard", 1, Access::Read)?,
+        measure_reads("reads of two shards", 2, Access::Read)?,
+        measure_reads("reads of missing keys in two shards", 2, Access::ReadMissing)?,
     ])
 }
 
@@ -100,9 +101,8 @@ fn measure_writes(name: &'static str, subject: &impl Subject) -> Result<Row, Str
     Ok(Row { name, cost: trial::cost(subject)?, outage: Some(measure_outage(subject)?) })
 }
 
-fn measure_reads(name: &'static str, shard_count: u16) -> Result<Row, String> {
-    let subject =
-        ShardedTransaction { is_read_only: true, ..ShardedTransaction::writing(shard_count) };
+fn measure_reads(name: &'static str, shard_count: u16, access: Access) -> Result<Row, String> {
+    let subject = ShardedTransaction { access, ..ShardedTransaction::writing(shard_count) };
     Ok(Row { name, cost: trial::cost(&subject)?, outage: None })
 }
 
@@ -248,7 +248,15 @@ impl Subject for PlainTwoPhase {
 struct ShardedTransaction {
     node_count: u16,
     keys: Vec<Bytes>,
-    is_read_only: bool,
+    access: Access,
+}
+
+#[derive(Clone, Copy)]
+enum Access {
+    Write,
+    /// Reads the keys that the warm-up has written.
+    Read,
+    ReadMissing,
 }
 
 impl ShardedTransaction {
@@ -260,7 +268,7 @@ impl ShardedTransaction {
         Self {
             node_count: 3,
             keys: (1..=shard_count).filter_map(key_of).collect(),
-            is_read_only: false,
+            access: Access::Write,
         }
     }
 }
@@ -294,9 +302,9 @@ impl Subject for ShardedTransaction {
         leader_machine(1).filter(|_| leader_machines.len() == self.keys.len())
     }
 
-    fn body(&self, _: u64) -> Bytes {
+    fn body(&self, call_number: u64) -> Bytes {
         let keys = self.keys.clone();
-        if self.is_read_only {
+        if matches!((self.access, call_number), (Access::Read, 2..) | (Access::ReadMissing, _)) {
             return encode(&Operation::Read { keys });
         }
         let put = |key| Step::Put { key, value: VALUE };

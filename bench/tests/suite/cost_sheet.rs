@@ -44,6 +44,7 @@ fn shards_cost_more_than_plain_two_phase_commit_and_block_for_an_election_only()
         (2, 2, 4, 5),
         (2, 0, 4, 0),
         (8, 0, 20, 0),
+        (12, 0, 30, 0),
     ];
     assert_eq!(costs.collect::<Vec<_>>(), expected);
     let max_election_timeout = *raft::Options::default().election_timeout.end();
