@@ -60,6 +60,13 @@ impl CandidateWatch {
         }
     }
 
+    /// The candidate's prepares, and its first accept as leader, may wait behind a large message.
+    pub(crate) fn on_link_busy(&mut self, node: NodeId) {
+        if node == self.ballot.node {
+            self.active_rounds = ACTIVE_ROUNDS;
+        }
+    }
+
     pub(crate) fn respond_to_prepare(&mut self, after: Index) -> PrepareResponse {
         let Some(page) = self.sent_page.as_mut().filter(|page| after < page.through) else {
             return PrepareResponse::Page;
@@ -104,10 +111,13 @@ impl CandidateWatch {
     }
 }
 
-/// Delays the campaigns of a node that a rival out of its reach keeps preempting. Neither sees the
-/// other's prepares, so with slow pages they would preempt each other forever.
+/// Delays the next campaign of a node whose attempt to lead has failed. An attempt lasts from the
+/// first prepare until the recovered slots are chosen. With slow pages, rivals learn of each other
+/// late, and would preempt each other forever.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct DuelBackoff {
+    /// The length of the current attempt.
+    attempt_rounds: u8,
     remaining_rounds: u8,
     next_wait_rounds: u8,
 }
@@ -116,17 +126,25 @@ impl DuelBackoff {
     /// The wait must grow faster than the queue, to which every campaign adds a page.
     const GROWTH: u8 = 4;
 
+    pub(crate) const fn on_attempt_round(&mut self) {
+        self.attempt_rounds = self.attempt_rounds.saturating_add(1);
+    }
+
+    /// For a rival that is out of this node's reach, so that neither sees the other's prepares.
     pub(crate) fn on_preempted(&mut self) {
         self.remaining_rounds = self.next_wait_rounds;
         self.next_wait_rounds = self.next_wait_rounds.max(1).saturating_mul(Self::GROWTH);
     }
 
-    /// Ends a heartbeat round. Returns whether this node still waits.
+    /// Ends a follower's heartbeat round. Returns whether this node still waits.
     pub(crate) fn end_round(&mut self, has_leader: bool) -> bool {
         if has_leader {
             *self = Self::default();
         }
-        self.remaining_rounds = self.remaining_rounds.saturating_sub(1);
+        // The rival's pages and accepts take as long as this node's did, and queue behind them.
+        let slow_rounds = core::mem::take(&mut self.attempt_rounds).saturating_sub(1);
+        let wait_rounds = self.remaining_rounds.max(slow_rounds.saturating_mul(Self::GROWTH));
+        self.remaining_rounds = wait_rounds.saturating_sub(1);
         self.remaining_rounds > 0
     }
 }

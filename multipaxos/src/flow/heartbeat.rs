@@ -443,6 +443,7 @@ impl MultiPaxos {
         match &self.role {
             Role::Leader(_) => self.reconsider_leading(effects),
             Role::Candidate(_) if self.heartbeats.quorum_connected && is_voter => {
+                self.heartbeats.duel.on_attempt_round();
                 self.send_prepares(effects);
                 self.hold_off_campaigns(effects);
             }
@@ -497,7 +498,11 @@ impl MultiPaxos {
         if is_preempted || !self.heartbeats.quorum_connected {
             return self.become_follower(effects);
         }
-        self.heartbeats.duel = DuelBackoff::default();
+        if matches!(&self.role, Role::Leader(leader) if self.chosen_index < leader.last_recovered) {
+            self.heartbeats.duel.on_attempt_round();
+        } else {
+            self.heartbeats.duel = DuelBackoff::default();
+        }
         self.on_leader_round_end(effects);
     }
 

@@ -241,6 +241,7 @@ impl Algorithm for MultiPaxos {
 
     fn on_peer_alive(&mut self, _: Time, peer: NodeId) {
         self.heartbeats.note_contact(peer);
+        self.heartbeats.candidate.on_link_busy(peer);
         self.heartbeats.heard_from_leader |= self.leader_ballot.node == peer;
     }
 
