@@ -125,6 +125,15 @@ impl Raft {
         let (term, commit, last_index) = (self.term, self.commit, self.log.last());
         let early_send_reason = Early::Authority(self.term_record_lsn());
         let parallel_write = self.config.parallel_write;
+        // Also for a resent entry: if it overtook held appends, they would look lost.
+        let send_append = |peer, run, effects: &mut Effects<Self>| {
+            let message = Message::Append { term, run, commit };
+            if parallel_write {
+                effects.send_early(peer, message, early_send_reason);
+            } else {
+                effects.send(peer, message);
+            }
+        };
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -136,8 +145,7 @@ impl Raft {
                 // [Ongaro14 §3.5].
                 match self.log.read(resend_index, 1) {
                     Some(entries) => {
-                        let message = Message::Append { term, run: entries, commit };
-                        effects.send_early(progress.peer, message, early_send_reason);
+                        send_append(progress.peer, entries, effects);
                     }
                     // The entry is being read back.
                     None if resend_index > self.log.base() => {
@@ -177,12 +185,7 @@ impl Raft {
                 };
                 // Pipelining: count the run as in flight, and continue without its acknowledgement.
                 progress.on_append_sent(entries.last(), entries.payload_bytes());
-                let message = Message::Append { term, run: entries, commit };
-                if parallel_write {
-                    effects.send_early(progress.peer, message, early_send_reason);
-                } else {
-                    effects.send(progress.peer, message);
-                }
+                send_append(progress.peer, entries, effects);
                 sent_append = true;
             }
             if sent_append {
