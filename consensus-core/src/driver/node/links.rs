@@ -18,11 +18,11 @@ use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
 use core::{ops::RangeInclusive, time::Duration};
 
-/// Longer messages are announced. At 1 Mbit/s, a message of this size takes less than the default
-/// heartbeat interval.
-pub(super) const UNANNOUNCED_BYTES_MAX: usize = 4 << 10;
-/// A link counts as this slow, 1 Mbit/s, until it has shown otherwise.
-const ASSUMED_TIME_PER_BYTE: Duration = Duration::from_micros(8);
+/// Longer messages are announced. On an uplink of 1 Mbit/s with four peers, a message of this size
+/// takes about one default heartbeat interval.
+pub(super) const UNANNOUNCED_BYTES_MAX: usize = 1_500;
+/// A link counts as this slow, 500 kbit/s, until it has shown otherwise.
+const ASSUMED_TIME_PER_BYTE: Duration = Duration::from_micros(16);
 /// That assumption weighs as much as a measurement of this many bytes.
 const ASSUMED_BYTES: u32 = 16 << 10;
 /// Older measurements lose weight after this many bytes.
@@ -30,7 +30,7 @@ const MEASURED_BYTES_MAX: u64 = 64 << 20;
 /// A message may take this many times as long as expected.
 const TRANSFER_TIME_MARGIN: u32 = 3;
 /// The longest wait for a message, unless earlier messages have taken nearly as long.
-const INITIAL_WAIT_MAX: Duration = Duration::from_secs(10);
+pub(crate) const INITIAL_WAIT_MAX: Duration = Duration::from_secs(10);
 
 const PING_INTERVAL: Duration = Duration::from_millis(500);
 /// A link's round trip is the shortest of this many, so that a burst stretches no timeout.
@@ -92,6 +92,8 @@ struct Link {
     measured_time: Duration,
     /// When an announced message last occupied either direction.
     last_busy: Option<Time>,
+    /// From the first to the latest report of the peer's current wait for this node's messages.
+    peer_wait: Option<RangeInclusive<Time>>,
     ping_at: Time,
     round_trips: VecDeque<Duration>,
 }
@@ -105,6 +107,7 @@ impl Link {
             measured_bytes: ASSUMED_BYTES.into(),
             measured_time: ASSUMED_TIME_PER_BYTE * ASSUMED_BYTES,
             last_busy: None,
+            peer_wait: None,
             ping_at: Time::ZERO,
             round_trips: VecDeque::new(),
         }
@@ -264,6 +267,12 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
                 links.report_at = links.report_at.or(report_at);
             }
             LinkMessage::Waiting {} => {
+                let wait =
+                    link.peer_wait.take().filter(|wait| now.since(*wait.end()) < PING_INTERVAL);
+                let waits_since = wait.map_or(now, |wait| *wait.start());
+                link.peer_wait = Some(waits_since..=now);
+                // Messages to this node may take as long as its own.
+                links.longest_transfer = links.longest_transfer.max(now.since(waits_since));
                 link.last_busy = Some(now);
                 self.protocol.on_peer_alive(now, peer);
             }

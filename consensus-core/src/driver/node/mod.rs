@@ -7,7 +7,7 @@
 //! # Slow links
 //!
 //! Raft and Multi-Paxos need only one ordered connection per peer, and adapt default timeouts to its
-//! round trip. A message above 4 KiB is announced, and both ends count each other as alive while it
+//! round trip. A message above 1,500 bytes is announced, and both ends count each other as alive while it
 //! crosses the link. If its sender fails meanwhile, the receiver waits three times as long as the
 //! link's measured rate explains, unless you call [`Node::report_unreachable`]. A first message that
 //! takes over 10 s, or a sudden drop in the rate, may cause an election.
@@ -39,7 +39,7 @@ mod error;
 mod founding;
 mod handovers;
 mod journal;
-mod links;
+pub(crate) mod links;
 mod log;
 mod member_changes;
 mod peers;

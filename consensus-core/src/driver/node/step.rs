@@ -253,6 +253,14 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         Ok(())
     }
 
+    /// `None` unless `message` is the protocol's, and has a header that was accepted before.
+    #[cfg(feature = "sim")]
+    pub(crate) fn decode_for_trace(&self, from: NodeId, message: &Bytes) -> Option<P::Message> {
+        let header_len = self.peers.known_header_len(from, message)?;
+        let is_protocol = message.get(header_len) == Some(&KIND_PROTOCOL);
+        is_protocol.then(|| Wire::decode(message.slice(header_len + 1..)).ok())?
+    }
+
     /// Returns the length of the message's header, unless the message is dropped or deferred.
     #[cold]
     fn admit(&mut self, from: NodeId, message: &Bytes) -> Result<Option<usize>, NodeError> {
