@@ -1,4 +1,4 @@
-//! The four rules of progress, for every kind of cluster and both drivers. `PROGRESS_SEEDS=FIRST..END`
+//! Five of the rules of progress, for every kind of cluster and both drivers. `PROGRESS_SEEDS=FIRST..END`
 //! chooses other seeds.
 
 use bench::{
@@ -15,17 +15,28 @@ use raft::Raft;
 use threephase::ThreePhase;
 use twophase::TwoPhase;
 
-const RULES: [&str; 4] =
-    ["every_call_ends", "quorum_serves_soon", "payload_crosses_once", "idle_cluster_rests"];
+const RULES: [&str; 5] = [
+    "every_call_ends",
+    "quorum_serves_soon",
+    "payload_crosses_once",
+    "idle_cluster_rests",
+    "no_election_without_a_fault",
+];
 
 fn check_seeds(run: fn(u64, &Settings) -> Outcome) {
     let seeds = std::env::var("PROGRESS_SEEDS").unwrap_or_else(|_| format!("0..{}", scaled(100)));
     let (first_seed, end) = seeds.split_once("..").expect("PROGRESS_SEEDS is FIRST..END");
+    let mut failures = Vec::new();
     for seed in first_seed.parse().expect("a seed")..end.parse().expect("a seed") {
         let outcome = run(seed, &Settings::default());
-        assert_eq!(outcome.violation, None, "seed {seed}: {}", outcome.drawn);
-        assert!(RULES.iter().all(|rule| outcome.checks[rule] > 0), "seed {seed}");
+        match outcome.violation {
+            Some(violation) => {
+                failures.push(format!("seed {seed}: {violation:?}\n  {}", outcome.drawn))
+            }
+            None => assert!(RULES.iter().all(|rule| outcome.checks[rule] > 0), "seed {seed}"),
+        }
     }
+    assert!(failures.is_empty(), "{} seeds fail:\n{}", failures.len(), failures.join("\n"));
 }
 
 fn one_group<A: Runnable>(seed: u64, settings: &Settings) -> Outcome {

@@ -185,6 +185,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Algorithm for Sharded<G, C> {
         Some(Options {
             group: G::draw_for_progress(members, rng)?,
             commit: C::draw_for_progress(members, rng)?,
+            shards: rng(1..=12) as u16,
             ..Options::default()
         })
     }

@@ -7,6 +7,7 @@ pub(crate) use bandwidth::{Bandwidth, Traffic};
 use super::chance::Chance;
 use crate::{fault::Rate, wire::Class};
 use alloc::{vec, vec::Vec};
+use core::time::Duration;
 
 /// One direction of a link between two nodes.
 #[derive(Clone, Debug, Default)]
@@ -133,6 +134,17 @@ impl Network {
 
     pub(crate) fn is_open(&self, from: usize, to: usize) -> bool {
         self.links[from * self.node_count + to].close_count == 0
+    }
+
+    /// The round trip of a packet without jitter, or `None` if either direction is closed.
+    pub(crate) fn round_trip(&self, now: u64, node: usize, peer: usize) -> Option<Duration> {
+        let delay_nanos = |from: usize, to: usize| {
+            let index = from * self.node_count + to;
+            let link = &self.links[index];
+            let wait = self.bandwidth.as_ref().map_or(0, |links| links.buffered_nanos(now, index));
+            (link.close_count == 0).then_some(self.config.least + link.extra_delay_nanos + wait)
+        };
+        Some(Duration::from_nanos(delay_nanos(node, peer)? + delay_nanos(peer, node)?))
     }
 
     /// Copies the faults of `other`, whose messages share the same links.

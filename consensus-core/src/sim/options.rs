@@ -149,17 +149,18 @@ impl<'a, A: Algorithm> RunOptions<'a, A> {
         self
     }
 
-    /// Checks the four rules of progress, on links with limited bandwidth and with the options of
+    /// Checks five rules of progress, on links with limited bandwidth and with the options of
     /// [`Algorithm::draw_for_progress`]: every call ends, a healthy quorum serves soon, a payload
-    /// crosses a link about once, and an idle cluster comes to rest.
+    /// crosses a link about once, an idle cluster comes to rest, and no election happens without a
+    /// fault.
     ///
-    /// The run draws its own workload, faults and quiescence, and has no operator. Of the
+    /// The run draws its own links, workload, faults and quiescence, and has no operator. Of the
     /// [`Settings`], it uses `nodes` and `trace`.
     ///
-    /// Each wait is limited to 40 election timeouts plus three transfer times of the pending
-    /// values. One value crosses its link in half a second. On the sans-I/O `Node`, where
-    /// heartbeats share the connection, a leader's message crosses in a third of the election
-    /// timeout. Classic three-phase commit assumes bounded delays, and is not run.
+    /// Timeouts adapt to the round trips, as in the runtime. Each wait is limited to 40 election
+    /// timeouts plus three transfer times of the pending values. For atomic commit, one value
+    /// crosses its link in half a second. Classic three-phase commit assumes bounded delays, and is
+    /// not run.
     pub fn with_pressure(mut self) -> Self {
         self.has_pressure = true;
         self

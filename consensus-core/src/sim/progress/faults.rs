@@ -5,6 +5,9 @@ use crate::{Contract, Violation, fault::FaultKind};
 use alloc::vec::Vec;
 use core::{mem, time::Duration};
 
+/// Writes of this key conflict. No [unique number](Runner::unique_number) equals it.
+const SHARED_KEY: u64 = 0;
+
 impl Runner<'_> {
     /// Mixes calls with faults, and leaves the last faults in place.
     pub(super) fn disturb(&mut self) -> Result<(), Violation> {
@@ -92,6 +95,10 @@ impl Runner<'_> {
                 0 => self.new_write(self.shape.value_bytes, &self.all_nodes()),
                 1 if self.profile.contract != Contract::AtomicCommit => {
                     Operation::Read { key: self.unique_number() }
+                }
+                2 => {
+                    let participants = self.all_nodes().into_iter().map(node_id).collect();
+                    Operation::Write { key: SHARED_KEY, value: "x".into(), participants }
                 }
                 _ => self.new_write(1, &self.all_nodes()),
             };

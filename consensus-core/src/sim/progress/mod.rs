@@ -1,4 +1,5 @@
-//! Runs under pressure, which check the four rules of progress.
+//! Runs under pressure, which check five of the six rules of progress. Goodput under overload
+//! depends on the runtime, so whole nodes check it.
 //!
 //! The other runs check safety with extreme options, and their clients retry until something works.
 //! These runs use production timeouts, links with limited bandwidth, large values, and clients that
@@ -9,29 +10,25 @@ mod faults;
 mod nodes;
 mod rules;
 mod runner;
+mod shape;
 mod worlds;
 
 pub use nodes::simulate_nodes;
 pub(super) use worlds::run_worlds;
 
-use super::{
-    Chance, NetworkConfig, Outcome, Settings,
-    network::{Bandwidth, Network},
-    run::{numbered_members, violation_from_panic},
-    world::purpose,
+use super::{Chance, Outcome, network::Network, run::violation_from_panic, world::purpose};
+use crate::{
+    Algorithm, Contract, Epoch, Index, Members, NodeId, Time, Timeouts, Violation,
+    protocol::round_trip::RoundTripChoice,
 };
-use crate::{Algorithm, Contract, Index, Members, NodeId, Time, Timeouts, Violation};
-use alloc::{
-    format,
-    string::{String, ToString as _},
-    vec::Vec,
-};
+use alloc::{format, string::String, vec::Vec};
 use bytes::Bytes;
 use core::{fmt, time::Duration};
 use runner::Runner;
+use shape::Shape;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// An operation in terms that every contract has. Keys are unique, so operations never conflict.
+/// An operation in terms that every contract has. Keys are unique, except for conflicts.
 #[derive(Clone, Debug)]
 #[allow(unnameable_types, reason = "only a sealed trait names it")]
 pub enum Operation {
@@ -66,6 +63,7 @@ struct Replica {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReplicaStatus {
     leader: Option<NodeId>,
+    epoch: Epoch,
     /// `None` without a replicated log.
     commit_index: Option<Index>,
     in_doubt_count: usize,
@@ -75,6 +73,7 @@ impl ReplicaStatus {
     pub(crate) fn of(protocol: &impl Algorithm) -> Self {
         Self {
             leader: protocol.leader(),
+            epoch: protocol.leader_epoch(),
             commit_index: protocol.view().map(|view| view.commit),
             in_doubt_count: protocol.unresolved().map_or(0, |unresolved| unresolved.in_doubt),
         }
@@ -118,8 +117,11 @@ pub(super) struct Profile {
     /// The replicated logs of one instance of the algorithm: its shards, or else 1.
     log_count: usize,
     elects_leader: bool,
+    /// Whether the driver adapts to the links only after it has sent a value.
+    needs_first_value: bool,
     timeouts: Timeouts,
-    /// The election timeout, or its closest equivalent.
+    round_trip_choice: RoundTripChoice,
+    /// The election timeout, or its closest equivalent, [on the longest link](Self::fit).
     timeout: Duration,
     /// The number of nodes that a write needs.
     write_quorum: usize,
@@ -155,58 +157,24 @@ impl Profile {
             has_shards,
             log_count: setting("shards").and_then(|(_, count)| count.parse().ok()).unwrap_or(1),
             elects_leader: A::elects_leader(&A::config(&options, members, NodeId(1))?),
+            needs_first_value: false,
             timeouts,
+            round_trip_choice: RoundTripChoice::new::<A>(&options, members),
             timeout: timeouts.silence_max().clamp(timeouts.value(), 2 * timeouts.value()),
             write_quorum,
             read_quorum: read_quorum.unwrap_or(write_quorum),
         };
         Ok((options, profile))
     }
-}
 
-/// The cluster and the links that a seed draws.
-#[derive(Clone, Debug)]
-struct Shape {
-    members: Members,
-    group_count: usize,
-    delay: Duration,
-    bytes_per_second: u64,
-    /// The size of the values in bursts.
-    value_bytes: usize,
-    /// Hosts report unreachable nodes, and idle groups stop their heartbeats.
-    quiesces: bool,
-}
-
-impl Shape {
-    fn draw(rng: &mut Chance, settings: &Settings, group_count: usize) -> Result<Self, String> {
-        let drawn_node_count = [3, 3, 3, 4, 5][rng.below(5) as usize];
-        let members = numbered_members(settings.nodes.unwrap_or(drawn_node_count));
-        let value_bytes_max = 1 << rng.within(4..=20);
-        let value_bytes = rng.within(value_bytes_max / 2..=value_bytes_max);
-        Ok(Self {
-            members: members.map_err(|error| error.to_string())?,
-            group_count,
-            delay: Duration::from_micros(rng.within(100..=5_000)),
-            // From 1 Mbit/s. One value takes at most half a second, because a commit protocol
-            // cannot tell a single message that outlasts its vote timeout from a dead participant.
-            bytes_per_second: (125_000 << rng.below(6)).max(2 * value_bytes),
-            value_bytes: value_bytes as usize,
-            quiesces: rng.one_in(2, 3),
-        })
-    }
-
-    fn network(&self, seed: u64) -> Network {
-        let delay_nanos = self.delay.as_nanos() as u64;
-        let config =
-            NetworkConfig { jitter: delay_nanos / 8, ..NetworkConfig::constant(delay_nanos) };
-        let rng = Chance::new(seed, purpose::NETWORK);
-        let mut network = Network::new(self.members.count(), config, rng);
-        network.bandwidth = Some(Bandwidth::new(self.members.count(), self.bytes_per_second));
-        network
-    }
-
-    fn transfer_time(&self, bytes: usize) -> Duration {
-        Duration::from_micros(bytes as u64 * 1_000_000 / self.bytes_per_second)
+    /// Scales the timeout to the links of `shape`, and applies the exceptions to those links.
+    fn fit(&mut self, shape: &mut Shape) {
+        self.timeout = self.timeout.mul_f64(self.timeouts.stretch(shape.longest_round_trip()));
+        // Exception: a commit protocol cannot tell a single message that outlasts its vote timeout
+        // from a dead participant.
+        if self.contract == Contract::AtomicCommit {
+            shape.limit_transfer_time();
+        }
     }
 }
 

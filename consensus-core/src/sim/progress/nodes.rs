@@ -6,8 +6,9 @@ use super::{
     Cluster, Ending, Operation, Profile, Replica, ReplicaStatus, Shape, node_id, node_index,
 };
 use crate::{
-    Algorithm, DiskId, NodeId, Time, Token, Violation,
+    Algorithm, Contract, DiskId, NodeId, Time, Token, Violation,
     contract::{atomic_commit, register, replicated_log},
+    driver::node::links::INITIAL_WAIT_MAX,
     node::{
         EventOf, LogEvent, MemoryStore, Node, NodeError, NodeOptions, NodeProtocol, Store,
         StoreError,
@@ -46,15 +47,14 @@ where
 {
     let mut rng = Chance::new(seed, purpose::SHAPE);
     let mut shape = Shape { quiesces: false, ..Shape::draw(&mut rng, settings, 1)? };
-    let (mut options, profile) = Profile::draw::<P>(seed, &shape.members, &|_| {})?;
-    // Exception to the rules: a node hears nothing while a message is arriving, so each message of a
-    // leader has to cross its link well within an election timeout.
-    if profile.elects_leader {
-        let messages_per_second = 3_000 / profile.timeout.as_millis().clamp(1, 3_000) as u64;
-        shape.bytes_per_second =
-            shape.bytes_per_second.max(messages_per_second * shape.value_bytes as u64);
-        options = P::within(options, (shape.bytes_per_second / messages_per_second) as usize);
+    let (options, mut profile) = Profile::draw::<P>(seed, &shape.members, &|_| {})?;
+    // Exception: a node adapts only the timeouts of a replicated log. Paxos needs no adaptation.
+    if profile.contract == Contract::AtomicCommit {
+        shape.limit_round_trips(profile.timeouts.round_trip_max());
     }
+    profile.fit(&mut shape);
+    // Exception: a node waits that long for a message only after it has seen one take nearly as long.
+    profile.needs_first_value = shape.transfer_time(shape.value_bytes) > INITIAL_WAIT_MAX * 9 / 10;
     let mut cluster = Nodes::<P> {
         options: NodeOptions { seed, ..options.into() },
         nodes: shape.members.iter().map(|_| None).collect(),
@@ -130,10 +130,6 @@ impl<P: NodeProtocol<Request: Application<P>>> Nodes<P> {
             let arrives_at = arrives_at
                 .and_then(|time| self.network.transmit(time, from, to, Class::Log, message.len()));
             self.message_count += 1;
-            if let Some(trace) = &mut self.trace {
-                let what = What::Note(format!("{} bytes to node {receiver}", message.len()));
-                trace.push(TraceEvent { at: self.now, node: node_id(from), what });
-            }
             if let Some(time) = arrives_at.map(Time::from_nanos) {
                 let message = Bytes::copy_from_slice(message);
                 self.in_flight.insert((time, self.message_count), (from, to, message));
@@ -169,6 +165,16 @@ impl<P: NodeProtocol<Request: Application<P>>> Cluster for Nodes<P> {
             } else if let Some((_, (from, to, message))) = self.in_flight.pop_first()
                 && let Some(node) = &mut self.nodes[to]
             {
+                if let Some(trace) = &mut self.trace {
+                    let content = node.decode_for_trace(node_id(from), &message);
+                    let text =
+                        format!("{} bytes from {}: {content:?}", message.len(), node_id(from));
+                    trace.push(TraceEvent {
+                        at: self.now,
+                        node: node_id(to),
+                        what: What::Note(text),
+                    });
+                }
                 node.receive(node_id(from), message);
             }
         }

@@ -1,11 +1,11 @@
-//! The four rules of progress, each with its exceptions.
+//! The five rules of progress, each with its exceptions.
 
 use super::{
     Operation, Replica, node_id,
     runner::{Call, Runner},
 };
 use crate::{
-    Contract, Violation, majority,
+    Contract, Epoch, Time, Violation, majority,
     sim::network::{Bandwidth, Traffic},
 };
 use alloc::{format, string::String, vec::Vec};
@@ -15,9 +15,12 @@ const CALLS_END: &str = "every_call_ends";
 const QUORUM_SERVES: &str = "quorum_serves_soon";
 const PAYLOAD_CROSSES_ONCE: &str = "payload_crosses_once";
 const CLUSTER_RESTS: &str = "idle_cluster_rests";
+const LEADER_STAYS: &str = "no_election_without_a_fault";
 
 /// "Soon", in timeouts: enough for a vote timeout, a few split elections and a retry.
 const TIMEOUTS_MAX: u32 = 40;
+/// Long links would otherwise make the simulation of heartbeats slow.
+const IDLE_WINDOW_MAX: Duration = Duration::from_secs(15);
 /// The bytes of headers and small messages that one operation may cost on a link.
 const OVERHEAD_BYTES_MAX: usize = 600;
 
@@ -41,7 +44,8 @@ impl Runner<'_> {
         for half in [first_half, 1 - first_half] {
             if half == 0 {
                 self.in_phase("in a burst", &|runner| {
-                    runner.check_payloads_cross_once(heartbeats)
+                    runner
+                        .check_leaders_stay(&|runner| runner.check_payloads_cross_once(heartbeats))
                 })?;
             } else {
                 self.disturb()?;
@@ -196,16 +200,23 @@ impl Runner<'_> {
 
     /// How often a payload has to cross the busiest link.
     ///
-    /// Exception: with shards, a value travels to its shard's leader, into the shard's log, and
-    /// into the log again with the next checkpoint.
-    const fn copies_per_link(&self) -> usize {
-        if self.profile.has_shards { 3 } else { 1 }
+    /// Exceptions: with shards, a value travels to its shard's leader, into the shard's log, and
+    /// into the log again with the next checkpoint. A replicated coordinator sends its reminder
+    /// through another machine if that is faster than a link's buffers. The work then looks lost.
+    fn copies_per_link(&self) -> usize {
+        let relays = self.profile.contract == Contract::AtomicCommit && self.profile.elects_leader;
+        match self.profile.has_shards {
+            true => 3,
+            false if relays && !self.shape.control_wait_max.is_zero() => 2,
+            false => 1,
+        }
     }
 
     /// **A payload crosses a loss-free link about once**, however long it waits in the link's queue.
     fn check_payloads_cross_once(&mut self, heartbeats: Activity) -> Result<(), Violation> {
         let value_bytes = self.shape.value_bytes;
-        let burst_bytes = (self.shape.bytes_per_second * self.rng.within(1..=30) / 10).min(4 << 20);
+        let burst_bytes =
+            (self.shape.bytes_per_second() * self.rng.within(1..=30) / 10).min(4 << 20);
         let write_count = (burst_bytes as usize / value_bytes).clamp(1, 128);
         let started_at = self.now;
         self.bandwidth().lose_next_message_of(usize::MAX);
@@ -216,7 +227,9 @@ impl Runner<'_> {
             let write = self.new_write(value_bytes, &self.all_nodes());
             self.call_until_done(replica, write)?;
         }
-        let result = self.wait_until_served();
+        // The slowest link may still be busy when the last client has been served.
+        let result =
+            self.wait_until_served().and_then(|()| self.check_calls_end(&self.all_nodes()));
 
         let sent_bytes = self.bandwidth().take_busiest_traffic().bytes;
         let window_count = self.now.since(started_at).as_nanos() / self.idle_window().as_nanos();
@@ -235,12 +248,66 @@ impl Runner<'_> {
         result
     }
 
+    /// **No election without a fault**, however full `load` makes the links.
+    ///
+    /// Exceptions: the cluster first gets time to adapt its timeouts. Of several shards, only the
+    /// first is watched. If a value takes more than 9 s, a `Node` first gets to send one.
+    fn check_leaders_stay(
+        &mut self,
+        load: &dyn Fn(&mut Self) -> Result<(), Violation>,
+    ) -> Result<(), Violation> {
+        if self.profile.elects_leader {
+            if self.profile.needs_first_value {
+                let write = self.new_write(self.shape.value_bytes, &self.all_nodes());
+                self.call_until_done(Replica { group: 0, node_index: 0 }, write)?;
+                // An election may come first, and then a retry.
+                self.require_within(
+                    QUORUM_SERVES,
+                    2 * self.wait_max(),
+                    &Self::find_unserved_client,
+                )?;
+                self.check_calls_end(&self.all_nodes())?;
+                self.drain_links()?;
+            }
+            self.run_for(5 * self.profile.timeout)?;
+        }
+        let earlier_leaders = self.leaders();
+        let result = load(self);
+        let leaders = self.leaders();
+        if self.profile.elects_leader && leaders != earlier_leaders {
+            let detail = format!("the leaders were {earlier_leaders:?}, and are now {leaders:?}");
+            return Err(Violation { property: LEADER_STAYS, detail });
+        }
+        self.count_check(LEADER_STAYS);
+        result
+    }
+
+    /// Waits for the messages that are queued now.
+    fn drain_links(&mut self) -> Result<(), Violation> {
+        let empty_at = Time::from_nanos(self.bandwidth().empty_at());
+        self.run_for(empty_at.since(self.now))
+    }
+
+    /// The replicas that consider themselves leader, with their epochs.
+    fn leaders(&self) -> Vec<(Replica, Epoch)> {
+        let replicas = (0..self.shape.group_count).flat_map(|group| {
+            (0..self.shape.members.count()).map(move |node_index| Replica { group, node_index })
+        });
+        let leaders = replicas.filter_map(|replica| {
+            let status = self.cluster.status(replica)?;
+            (status.leader == Some(node_id(replica.node_index))).then_some((replica, status.epoch))
+        });
+        leaders.collect()
+    }
+
     /// **An idle cluster comes to rest.** It sends and writes nothing.
     ///
     /// Exception: a group that does not quiesce keeps its `heartbeats`, which include the write with
-    /// which a leader tests its disk.
+    /// which a leader tests its disk. These runs leave out the [check](crate::rest::CHECK) that a
+    /// quiesced follower makes every one or two minutes.
     fn check_cluster_rests(&mut self, heartbeats: Activity) -> Result<(), Violation> {
         let deadline = self.now + self.wait_max();
+        self.drain_links()?;
         loop {
             let is_last_window = self.now >= deadline;
             let Activity { traffic, write_count } = self.measure_idle_window()?;
@@ -283,7 +350,7 @@ impl Runner<'_> {
 
     /// Longer than the interval of any retry.
     fn idle_window(&self) -> Duration {
-        TIMEOUTS_MAX * self.profile.timeout
+        (TIMEOUTS_MAX * self.profile.timeout).min(IDLE_WINDOW_MAX)
     }
 
     pub(super) fn bandwidth(&mut self) -> &mut Bandwidth {

@@ -12,7 +12,7 @@ use crate::{
         Chance, Outcome, Settings, TraceHash, What, WorldConfig,
         network::Network,
         subject::{Subject, WorldPlan},
-        world::{AnyWorld, purpose},
+        world::{AnyWorld, purpose, timeouts::AdaptiveTimeouts},
     },
 };
 use alloc::{
@@ -41,8 +41,9 @@ pub(in crate::sim) fn run_worlds(
         return Err("a run needs at least one group, and groups must be replicated logs".into());
     }
     let mut rng = Chance::new(seed, purpose::SHAPE);
-    let shape = Shape::draw(&mut rng, settings, group_count.map_or(1, usize::from))?;
-    let profile = subject.draw_for_progress(seed, &shape.members)?;
+    let mut shape = Shape::draw(&mut rng, settings, group_count.map_or(1, usize::from))?;
+    let mut profile = subject.draw_for_progress(seed, &shape.members)?;
+    profile.fit(&mut shape);
     let config = WorldConfig {
         gather: rng.below(2) * 300_000,
         ..WorldConfig::constant(shape.delay, Duration::from_micros(rng.within(10..=3_000)))
@@ -58,6 +59,8 @@ pub(in crate::sim) fn run_worlds(
         };
         let mut world = subject.create_world(plan, None)?;
         world.trace = settings.trace.then(Vec::new);
+        let choices = vec![profile.round_trip_choice; shape.members.count()];
+        world.adaptive_timeouts = Some(AdaptiveTimeouts { timeouts: profile.timeouts, choices });
         if shape.quiesces {
             world.quiesce_after = Some(rng.within(3..=10) as u8);
             world.start_probes(&profile.timeouts);

@@ -1,7 +1,10 @@
 //! The part of a simulated world that is the same for every algorithm: time, the event queue, the
 //! network, and the machines with their clocks and disks.
 
-use super::{Counts, Identities, WorldConfig, host::LivenessProbes, purpose, read_back, snapshots};
+use super::{
+    Counts, Identities, WorldConfig, host::LivenessProbes, purpose, read_back, snapshots,
+    timeouts::AdaptiveTimeouts,
+};
 use crate::{
     Contract, Index, Members, NodeId, Time,
     fault::FaultKind,
@@ -117,6 +120,8 @@ pub(crate) struct Environment {
     /// How often evicted entries were read back, at all nodes.
     pub(crate) read_back_count: u64,
     pub(super) liveness_probes: Option<LivenessProbes>,
+    /// `None` if timeouts keep their configured lengths.
+    pub(crate) adaptive_timeouts: Option<AdaptiveTimeouts>,
     /// Timers that have expired, at all nodes.
     pub(super) expired_timer_count: u64,
     /// None in runs without an operator, in which no node ever has another disk.
@@ -181,6 +186,7 @@ impl Environment {
             log_memory_max: read_back::log_memory_limit(seed),
             read_back_count: 0,
             liveness_probes: None,
+            adaptive_timeouts: None,
             expired_timer_count: 0,
             identities: None,
             shares_machines: false,

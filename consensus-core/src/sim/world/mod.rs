@@ -14,6 +14,7 @@ mod nodes;
 mod read_back;
 mod replacement;
 mod snapshots;
+pub(crate) mod timeouts;
 
 pub use admission::DriverBug;
 pub(crate) use admission::{BootstrapDisks, Identities, SeenMembership};

@@ -4,6 +4,7 @@ use super::{Environment, Processes, Step, Watch, World, environment::ScheduledEv
 use crate::{
     Algorithm, Boot, Input, Invariants, Lsn, NodeId, RecoverError, Time, Violation,
     fault::FaultKind,
+    rest,
     service::{Answer, Call, CallId, Manage, Outbox, Refusal, Service, SnapshotReport},
     sim::{
         disk::Keep,
@@ -317,10 +318,17 @@ impl<'a, A: Algorithm> Driver<'a, A> {
             }
         }
         process.run_batch(now, &mut output);
+        let factor = env.adapt_timeouts(node_index, &mut process.protocol);
         for (timer, timeout_range) in process.stepper.take_timers() {
-            match timeout_range {
+            // Under pressure, a cluster has to make progress without the rare check of a quiesced
+            // follower, which would also disturb its rest.
+            let is_under_pressure = env.adaptive_timeouts.is_some();
+            match timeout_range.filter(|range| !is_under_pressure || *range != rest::CHECK) {
                 Some(timeout_range) => {
-                    process.timers.set(timer, now + env.timer_rng.span(timeout_range))
+                    let is_stretched = factor > 1.0 && A::is_stretched(timer);
+                    let delay = env.timer_rng.span(timeout_range);
+                    let delay = if is_stretched { delay.mul_f64(factor) } else { delay };
+                    process.timers.set(timer, now + delay)
                 }
                 None => process.timers.cancel(timer),
             }
