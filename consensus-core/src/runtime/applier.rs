@@ -8,7 +8,7 @@ pub(super) use pool::Pool;
 pub(super) use service_task::{ServiceChannel, run, run_on_blocking_threads};
 
 use super::{
-    call_admission::CallAdmission,
+    call_admission::{BusyWindows, CallAdmission},
     clock::Clock,
     handle::{Calls, QueuedCall},
     node::NodeError,
@@ -26,7 +26,7 @@ use crate::{
     },
 };
 use alloc::{boxed::Box, collections::VecDeque, string::String, vec::Vec};
-use core::{any::Any, mem, task::Waker};
+use core::{any::Any, mem, task::Waker, time::Duration};
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::Arc,
@@ -65,6 +65,7 @@ impl<A: Algorithm> ServiceRunner<A> {
         counters: Arc<Counters>,
         clock: Clock,
         options: &Options,
+        busy_windows: BusyWindows,
     ) -> Self {
         Self {
             snapshot_estimate: SnapshotEstimate::new::<A>(&*service),
@@ -75,7 +76,7 @@ impl<A: Algorithm> ServiceRunner<A> {
             failure: None,
             outbox: Outbox::default(),
             open_call_count: 0,
-            admission: CallAdmission::new(),
+            admission: CallAdmission::new(busy_windows),
             calls,
             queued_calls: VecDeque::new(),
             batch_calls_max: options.batch,
@@ -446,7 +447,8 @@ impl<A: Algorithm> ServiceRunner<A> {
         }
         self.calls.deliver_responses(responses, &mut self.wakers, on_completed);
         if let Some(now) = admission_time {
-            self.admission.on_batch_ended(now);
+            let round_trip = Duration::from_nanos(self.counters.round_trip_ns.get());
+            self.admission.on_batch_ended(now, self.service.conflict_count(), round_trip);
         }
         self.counters.calls_open.set(self.open_call_count as u64);
     }

@@ -6,6 +6,7 @@
 //! [scaled](super::timeout_scaler) with the count, keeping a node's total heartbeat rate roughly
 //! constant.
 
+use super::call_admission::BusyWindows;
 use crate::Time;
 use alloc::sync::Arc;
 use core::{
@@ -22,7 +23,10 @@ const QUEUEING_DELAY_MAX: Duration = crate::protocol::round_trip::ROUND_TRIP_MAX
 /// Counts the groups of one node that are [awake](crate::Algorithm::is_awake), for [`Context::among`](super::Context::among). Cheap to
 /// clone.
 #[derive(Clone, Debug, Default)]
-pub struct AwakeGroups(Arc<AtomicUsize>);
+pub struct AwakeGroups {
+    count: Arc<AtomicUsize>,
+    pub(super) busy_windows: BusyWindows,
+}
 
 impl AwakeGroups {
     /// The queueing delay that is added to each round trip while `group_count` groups are awake.
@@ -34,7 +38,7 @@ impl AwakeGroups {
 
     /// Registers a starting group, as awake.
     pub(super) fn register(&self) -> AwakeRegistration {
-        self.0.fetch_add(1, Relaxed);
+        self.count.fetch_add(1, Relaxed);
         AwakeRegistration {
             awake_groups: self.clone(),
             is_awake: true,
@@ -56,8 +60,8 @@ impl AwakeRegistration {
     #[inline]
     pub(super) fn set_awake(&mut self, is_awake: bool) {
         match (core::mem::replace(&mut self.is_awake, is_awake), is_awake) {
-            (false, true) => self.awake_groups.0.fetch_add(1, Relaxed),
-            (true, false) => self.awake_groups.0.fetch_sub(1, Relaxed),
+            (false, true) => self.awake_groups.count.fetch_add(1, Relaxed),
+            (true, false) => self.awake_groups.count.fetch_sub(1, Relaxed),
             _ => return,
         };
     }
@@ -66,7 +70,7 @@ impl AwakeRegistration {
     /// slowly: when thousands of groups quiesce together, a heartbeat scheduled with the old
     /// interval must still arrive in time.
     pub(super) fn queueing_delay(&mut self, now: Time) -> Duration {
-        let other_awake_count = self.awake_groups.0.load(Relaxed) - usize::from(self.is_awake);
+        let other_awake_count = self.awake_groups.count.load(Relaxed) - usize::from(self.is_awake);
         let (updated_at, previous_delay) = self.last_estimate;
         let decayed_delay = previous_delay.saturating_sub(now.since(updated_at) / 4);
         self.last_estimate = (now, AwakeGroups::queue_of(other_awake_count).max(decayed_delay));

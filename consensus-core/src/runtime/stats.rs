@@ -23,6 +23,8 @@ macro_rules! counters {
             $(pub(super) $name: Counter,)*
             /// Whether the protocol is quiesced, that is, not [awake](crate::Algorithm::is_awake).
             is_resting: AtomicBool,
+            /// The longest round trip to a voter, in nanoseconds.
+            pub(super) round_trip_ns: Counter,
             pub(super) waits: WaitTimes,
             pub(super) details: Mutex<StatusDetails>,
         }

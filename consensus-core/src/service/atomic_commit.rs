@@ -78,6 +78,7 @@ pub struct CommitService {
     /// The bank's output. Empty between events.
     votes: Votes,
     arena: Arena,
+    abort_count: u64,
     /// The limits from which the service was created, if any.
     limits: Option<Limits>,
 }
@@ -94,6 +95,7 @@ impl CommitService {
             operator_requests: OperatorRequests::new(),
             votes: Votes::new(),
             arena: Arena::new(),
+            abort_count: 0,
             limits: None,
         }
     }
@@ -164,6 +166,7 @@ impl CommitService {
         let outcome = match outcome {
             atomic_commit::Outcome::Commit => Outcome::Committed { transaction },
             atomic_commit::Outcome::Abort => {
+                self.abort_count += u64::from(matches!(reason, AbortReason::VotedNo { .. }));
                 Outcome::Aborted { transaction, reason: abort_text(reason) }
             }
         };
@@ -189,6 +192,10 @@ where
 
     fn failure(&self) -> Option<&str> {
         self.bank.restore_failure()
+    }
+
+    fn conflict_count(&self) -> u64 {
+        self.abort_count
     }
 
     fn only_reads(&self, call: &Call) -> bool {

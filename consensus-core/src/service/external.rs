@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     NodeId, Protocol, Sequence, Time, Token, codec,
-    contract::atomic_commit::{Event, Outcome, Request, Transaction, Vote},
+    contract::atomic_commit::{AbortReason, Event, Outcome, Request, Transaction, Vote},
     kv::encode,
     wire::Wire,
 };
@@ -202,6 +202,7 @@ pub struct ExternalService<R> {
     resource_requests: Vec<Request>,
     outcomes_since_checkpoint: usize,
     checkpoint_every: usize,
+    abort_count: u64,
     operator_requests: OperatorRequests,
 }
 
@@ -226,6 +227,7 @@ impl<R: Resource> ExternalService<R> {
             resource_requests: Vec::new(),
             outcomes_since_checkpoint: 0,
             checkpoint_every,
+            abort_count: 0,
             operator_requests: OperatorRequests::new(),
         }
     }
@@ -350,6 +352,7 @@ where
                 }
             }
             Event::Ended { token, transaction, outcome, reason } => {
+                self.abort_count += u64::from(matches!(reason, AbortReason::VotedNo { .. }));
                 let response = match outcome {
                     Outcome::Commit => Told::Committed { transaction },
                     Outcome::Abort => Told::Aborted { transaction, reason: abort_text(reason) },
@@ -382,6 +385,10 @@ where
             Event::Blocked { .. } => {}
             Event::Restore { state } => self.resource.restore(state),
         }
+    }
+
+    fn conflict_count(&self) -> u64 {
+        self.abort_count
     }
 
     fn unsettled(&self) -> usize {

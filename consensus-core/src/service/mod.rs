@@ -398,6 +398,12 @@ pub trait Service<P: Protocol> {
         self.wrapped().map_or(0, Service::unsettled)
     }
 
+    /// The number of attempts so far that were aborted, and that may succeed if fewer calls are open.
+    /// While it rises, the node admits fewer calls at a time. Default: 0.
+    fn conflict_count(&self) -> u64 {
+        self.wrapped().map_or(0, Service::conflict_count)
+    }
+
     /// When [`wake`](Self::wake) must next be called, if at all.
     fn next_wake(&self) -> Option<Time> {
         self.wrapped()?.next_wake()

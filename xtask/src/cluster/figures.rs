@@ -147,7 +147,7 @@ pub(super) fn build_run_report(
         && overloaded(&counts_without_failures).is_some()
     {
         verdict.reasons.push(format!(
-            "timed out: {} operations beside {} that completed. Nodes keep processing them, so the rate may be higher with a longer --timeout",
+            "timed out: {} operations beside {} that completed. Nodes finish those that they have started, so the rate may be higher with a longer --timeout",
             counts.timeouts,
             counts.done
         ));

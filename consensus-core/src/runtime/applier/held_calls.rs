@@ -13,19 +13,25 @@ impl<A: Algorithm> ServiceRunner<A> {
     pub(super) fn handle_new_call(&mut self, now: Time, queued_call: QueuedCall) {
         if let Some(deadline) = queued_call.options.deadline {
             let deadline = self.clock.time_of(deadline);
-            let verdict = self.admission.judge(now, deadline);
+            let verdict = self.admission.judge(now, queued_call.options.source, deadline);
             // A repair may be what the open calls wait for, and a full disk has its own rejection.
             if verdict != Verdict::Admit
                 && !self.calls.reports().is_full()
                 && !self.service.is_repair(&queued_call.call)
             {
-                return self.hold_or_reject(queued_call, deadline, verdict);
+                return self.hold_or_reject(now, queued_call, deadline, verdict);
             }
         }
         self.handle_call(now, queued_call);
     }
 
-    fn hold_or_reject(&mut self, queued_call: QueuedCall, deadline: Time, verdict: Verdict) {
+    fn hold_or_reject(
+        &mut self,
+        now: Time,
+        queued_call: QueuedCall,
+        deadline: Time,
+        verdict: Verdict,
+    ) {
         let admission = &self.admission;
         let is_full = self.open_call_count + admission.held_count() >= self.calls.open_limit()
             || admission.held_bytes() >= self.calls.queued_bytes_max();
@@ -33,7 +39,7 @@ impl<A: Algorithm> ServiceRunner<A> {
             self.counters.refused_late.add(1);
         } else if !is_full || !admission.holds_calls_of(queued_call.options.source) {
             // Each source keeps one place, so that the others cannot lock it out.
-            return self.admission.hold(queued_call, deadline);
+            return self.admission.hold(now, queued_call, deadline);
         }
         self.counters.refused_busy.add_shared(1);
         self.reject(queued_call.call.id, Refusal::Busy);
@@ -51,7 +57,7 @@ impl<A: Algorithm> ServiceRunner<A> {
             self.reject_each(late_ids, Refusal::Busy);
         }
         for _ in 0..self.batch_calls_max {
-            let Some(queued_call) = self.admission.next_call() else {
+            let Some(queued_call) = self.admission.next_call(now) else {
                 break;
             };
             self.handle_call(now, queued_call);

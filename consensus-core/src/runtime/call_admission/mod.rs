@@ -12,6 +12,8 @@
 mod tests;
 mod window;
 
+pub(super) use window::BusyWindows;
+
 use super::{handle::QueuedCall, pending_calls::slot_index};
 use crate::{Time, service::CallId};
 use alloc::{
@@ -35,6 +37,7 @@ pub(super) enum Verdict {
 #[derive(Debug)]
 struct HeldCall {
     call: QueuedCall,
+    arrived_at: Time,
     deadline: Time,
 }
 
@@ -54,12 +57,18 @@ pub(super) struct CallAdmission {
     last_expiry_at: Time,
     /// Until then, calls compete for the window even if it has room at the moment.
     contended_until: Time,
+    /// The one open call that was admitted without room, ahead of the waiting calls.
+    overtaking_call: Option<CallId>,
+    /// When waiting calls were last admitted, and how much of the window was open before.
+    burst: (Time, u64),
+    /// The end of the gap after a burst.
+    paused_until: Option<Time>,
 }
 
 impl CallAdmission {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(busy_windows: BusyWindows) -> Self {
         Self {
-            window: Window::new(),
+            window: Window::new(busy_windows),
             charges: Vec::new(),
             queues: BTreeMap::new(),
             turns: VecDeque::new(),
@@ -68,6 +77,9 @@ impl CallAdmission {
             earliest_deadline: Time::ZERO,
             last_expiry_at: Time::ZERO,
             contended_until: Time::ZERO,
+            overtaking_call: None,
+            burst: (Time::ZERO, 0),
+            paused_until: None,
         }
     }
 
@@ -85,8 +97,8 @@ impl CallAdmission {
     }
 
     /// Whether [`next_call`](Self::next_call) has a call.
-    pub(super) const fn has_next_call(&self) -> bool {
-        self.held_count > 0 && self.window.has_room()
+    pub(super) fn has_next_call(&self) -> bool {
+        self.held_count > 0 && self.paused_until.is_none() && self.window.has_room()
     }
 
     pub(super) const fn has_open_calls(&self) -> bool {
@@ -96,19 +108,34 @@ impl CallAdmission {
     /// Judges a new call. One that competes with no other is admitted however late it is, so a wrong
     /// estimate costs an unloaded node nothing.
     #[inline]
-    pub(super) fn judge(&mut self, now: Time, deadline: Time) -> Verdict {
+    pub(super) fn judge(&mut self, now: Time, source: u64, deadline: Time) -> Verdict {
         let timeout = deadline.since(now);
-        self.window.on_arrived(timeout);
+        let verdict = self.verdict_for(now, source, timeout);
+        if verdict == Verdict::Admit {
+            self.window.note_timeout(timeout);
+        }
+        verdict
+    }
+
+    #[inline]
+    fn verdict_for(&mut self, now: Time, source: u64, timeout: Duration) -> Verdict {
         if self.held_count == 0 && self.window.has_room() {
             let is_late = now < self.contended_until && timeout <= self.window.latency();
             return if is_late { Verdict::Reject } else { Verdict::Admit };
         }
         self.window.on_full();
         self.contended_until = now + self.window.time_needed();
-        if timeout < self.window.time_needed() { Verdict::Reject } else { Verdict::Hold }
+        if timeout < self.window.time_needed() {
+            return Verdict::Reject;
+        }
+        // As in FQ-CoDel, a source without a queue goes first. It does not wait for a drain either.
+        if self.held_count > 0 && self.overtaking_call.is_none() && !self.holds_calls_of(source) {
+            return Verdict::Admit;
+        }
+        Verdict::Hold
     }
 
-    pub(super) fn hold(&mut self, call: QueuedCall, deadline: Time) {
+    pub(super) fn hold(&mut self, now: Time, call: QueuedCall, deadline: Time) {
         if self.held_count == 0 || deadline < self.earliest_deadline {
             self.earliest_deadline = deadline;
         }
@@ -119,18 +146,25 @@ impl CallAdmission {
         if queue.is_empty() {
             self.turns.push_back(source);
         }
-        queue.push_back(HeldCall { call, deadline });
+        queue.push_back(HeldCall { call, arrived_at: now, deadline });
     }
 
     /// Takes the waiting call whose turn it is, if the window has room.
-    pub(super) fn next_call(&mut self) -> Option<QueuedCall> {
+    pub(super) fn next_call(&mut self, now: Time) -> Option<QueuedCall> {
         if !self.has_next_call() {
+            return None;
+        }
+        if self.burst.0 != now {
+            self.burst = (now, self.window.open_cost());
+        } else if let Some(gap) = self.window.gap_after_burst(self.burst.1) {
+            self.paused_until = Some(now + gap);
             return None;
         }
         self.window.on_full();
         let source = self.turns.pop_front()?;
         let queue = self.queues.get_mut(&source)?;
-        let HeldCall { call, .. } = queue.pop_front()?;
+        let HeldCall { call, arrived_at, deadline } = queue.pop_front()?;
+        self.window.note_timeout(deadline.since(arrived_at));
         if queue.is_empty() {
             self.queues.remove(&source);
         } else {
@@ -143,7 +177,10 @@ impl CallAdmission {
 
     /// When [`expire`](Self::expire) next has something to do.
     pub(super) fn next_wake(&self) -> Option<Time> {
-        (self.held_count > 0).then(|| self.next_expiry().min(self.window.stalls_at()))
+        (self.held_count > 0).then(|| {
+            let wake = self.next_expiry().min(self.window.stalls_at());
+            self.paused_until.map_or(wake, |until| until.min(wake))
+        })
     }
 
     fn next_expiry(&self) -> Time {
@@ -153,6 +190,7 @@ impl CallAdmission {
 
     /// Removes and returns the waiting calls that could no longer finish in time.
     pub(super) fn expire(&mut self, now: Time) -> Vec<CallId> {
+        self.paused_until.take_if(|until| *until <= now);
         if self.window.stalls_at() <= now {
             self.window.on_stalled(now);
         }
@@ -176,7 +214,7 @@ impl CallAdmission {
             let Some(queue) = self.queues.get_mut(source) else {
                 return false;
             };
-            queue.retain(|HeldCall { call: QueuedCall { call, .. }, deadline }| {
+            queue.retain(|HeldCall { call: QueuedCall { call, .. }, deadline, .. }| {
                 let is_removed = should_remove(call.id, *deadline);
                 if is_removed {
                     removed_ids.push(call.id);
@@ -200,12 +238,16 @@ impl CallAdmission {
         if self.charges.len() <= index {
             self.charges.resize(index + 1, None);
         }
+        if self.held_count > 0 && !self.window.has_room() {
+            self.overtaking_call.get_or_insert(id);
+        }
         self.charges[index] = Some(self.window.admit(now, body_bytes));
     }
 
     /// Notes the end of an open call. Must be called once for each, before its slot is used again.
     #[inline]
     pub(super) fn on_ended(&mut self, now: Time, id: CallId, has_result: bool) {
+        self.overtaking_call.take_if(|call| *call == id);
         match self.charges.get_mut(slot_index(id) as usize).and_then(Option::take) {
             Some(charge) if has_result => self.window.complete(now, charge),
             Some(charge) => self.window.release(now, charge),
@@ -213,8 +255,9 @@ impl CallAdmission {
         }
     }
 
-    /// Ends a batch of calls to [`on_ended`](Self::on_ended).
-    pub(super) fn on_batch_ended(&mut self, now: Time) {
-        self.window.adjust(now);
+    /// Ends a batch of calls to [`on_ended`](Self::on_ended). `conflict_count` is the service's
+    /// [total](crate::service::Service::conflict_count), and `round_trip` the longest to a peer.
+    pub(super) fn on_batch_ended(&mut self, now: Time, conflict_count: u64, round_trip: Duration) {
+        self.window.adjust(now, conflict_count, round_trip);
     }
 }

@@ -1,6 +1,6 @@
 //! The rule against a model of a service: one bottleneck, followed by a fixed delay.
 
-use super::{CallAdmission, Verdict};
+use super::{BusyWindows, CallAdmission, Verdict};
 use crate::{
     ClientId, Sequence, Time,
     runtime::{CallOptions, handle::QueuedCall},
@@ -36,27 +36,38 @@ struct Outcome {
     latency_max: Duration,
 }
 
+fn queued_call(id: CallId, source: usize, body: Bytes) -> QueuedCall {
+    let call = Call { id, client: ClientId(0), sequence: Sequence(1), body };
+    let options = CallOptions::default().with_source(source as u64);
+    QueuedCall { call, options, manage_request: None, accepted_at: None }
+}
+
 fn run(sources: &[Source], body_bytes: usize) -> Vec<Outcome> {
-    run_groups(1, 20, sources, body_bytes)
+    run_groups(1, 20, sources, body_bytes, usize::MAX)
 }
 
 /// Returns each source's calls that end in the last 10 of `seconds`. A caller's index is its ID,
-/// and selects its group. The groups share the bottleneck.
+/// and selects its group. The groups share the bottleneck. Each open call locks one of `key_count`
+/// keys, and a call that meets a lock is aborted.
 fn run_groups(
     group_count: usize,
     seconds: u32,
     sources: &[Source],
     body_bytes: usize,
+    key_count: usize,
 ) -> Vec<Outcome> {
     let source_of: Vec<_> =
         sources.iter().enumerate().flat_map(|(i, source)| vec![i; source.callers]).collect();
-    let mut groups: Vec<_> = (0..group_count).map(|_| CallAdmission::new()).collect();
+    let busy_windows = BusyWindows::default();
+    let mut groups: Vec<_> =
+        (0..group_count).map(|_| CallAdmission::new(busy_windows.clone())).collect();
     let mut outcomes = vec![Outcome::default(); sources.len()];
     let mut started_at = vec![Time::ZERO; source_of.len()];
     let mut idle_callers: Vec<_> = (0..source_of.len()).collect();
     let mut pausing_callers = Vec::new();
     let mut completions = BTreeSet::<(Time, usize)>::new();
     let mut busy_until = Time::ZERO;
+    let mut locks_met = 0;
     let body = Bytes::from(vec![0; body_bytes]);
     for now in (0..seconds * 1_000).map(|millis| Time::ZERO + millis * MS) {
         if now == Time::ZERO + (seconds - 10) * SECOND {
@@ -65,13 +76,18 @@ fn run_groups(
         while let Some(&(_, caller)) = completions.first().filter(|(time, _)| *time <= now) {
             completions.pop_first();
             groups[caller % group_count].on_ended(now, CallId(caller as u64), true);
+            idle_callers.push(caller);
+            let conflict_count = locks_met / key_count;
+            locks_met += completions.len().min(key_count);
+            if locks_met / key_count > conflict_count {
+                continue;
+            }
             let outcome = &mut outcomes[source_of[caller]];
             let latency = now.since(started_at[caller]);
             let is_late = latency > sources[source_of[caller]].timeout;
             outcome.late += u32::from(is_late);
             outcome.in_time += u32::from(!is_late);
             outcome.latency_max = outcome.latency_max.max(latency);
-            idle_callers.push(caller);
         }
         let mut start = |admission: &mut CallAdmission, id: CallId| {
             let Path { work, delay } = sources[source_of[id.0 as usize]].path;
@@ -82,9 +98,9 @@ fn run_groups(
         };
         let mut rejected_ids = Vec::new();
         for admission in &mut groups {
-            admission.on_batch_ended(now);
+            admission.on_batch_ended(now, (locks_met / key_count) as u64, Duration::ZERO);
             rejected_ids.extend(admission.expire(now));
-            while let Some(queued_call) = admission.next_call() {
+            while let Some(queued_call) = admission.next_call(now) {
                 start(admission, queued_call.call.id);
             }
         }
@@ -93,16 +109,12 @@ fn run_groups(
             let deadline = now + sources[source_of[caller]].timeout;
             started_at[caller] = now;
             let admission = &mut groups[caller % group_count];
-            match admission.judge(now, deadline) {
+            match admission.judge(now, source_of[caller] as u64, deadline) {
                 Verdict::Admit => start(admission, id),
                 Verdict::Reject => rejected_ids.push(id),
                 Verdict::Hold => {
-                    let call =
-                        Call { id, client: ClientId(0), sequence: Sequence(1), body: body.clone() };
-                    let options = CallOptions::default().with_source(source_of[caller] as u64);
-                    let call =
-                        QueuedCall { call, options, manage_request: None, accepted_at: None };
-                    admission.hold(call, deadline);
+                    let call = queued_call(id, source_of[caller], body.clone());
+                    admission.hold(now, call, deadline);
                 }
             }
         }
@@ -133,11 +145,60 @@ fn goodput_survives_three_and_ten_times_the_capacity() {
 
 #[test]
 fn groups_that_share_a_link_keep_its_queue_short() {
-    for group_count in [2, 6, 12] {
+    for group_count in [2, 6, 12, 48, 150] {
         let source = Source { callers: 1_500, timeout: SECOND, path: FULL_LINK };
-        let outcome = run_groups(group_count, 90, &[source], 2_000)[0];
+        let outcome = run_groups(group_count, 90, &[source], 2_000, usize::MAX)[0];
         assert!(outcome.in_time >= 4_250, "{group_count} groups: {outcome:?}");
     }
+}
+
+#[test]
+fn many_groups_on_a_long_link_are_not_throttled() {
+    let path = Path { work: Duration::ZERO, delay: 300 * MS };
+    let source = Source { callers: 960, timeout: 4 * SECOND, path };
+    let outcome = run_groups(48, 20, &[source], 2_000, usize::MAX)[0];
+    assert!(outcome.in_time >= 30_000, "{outcome:?}");
+}
+
+#[test]
+fn conflicts_do_not_multiply_the_load() {
+    let path = Path { work: Duration::from_micros(100), delay: MS };
+    let source = Source { callers: 6_000, timeout: SECOND, path };
+    let outcome = run_groups(1, 20, &[source], 256, 4_000)[0];
+    assert!(outcome.in_time >= 80_000, "{outcome:?}");
+}
+
+#[test]
+fn conflicts_do_not_throttle_a_long_link() {
+    let path = Path { work: Duration::ZERO, delay: 200 * MS };
+    let source = Source { callers: 1_000, timeout: 3 * SECOND, path };
+    let outcome = run_groups(1, 20, &[source], 256, 4_000)[0];
+    assert!(outcome.in_time >= 36_000, "{outcome:?}");
+}
+
+#[test]
+fn a_window_that_completes_at_once_is_refilled_in_parts() {
+    let mut admission = CallAdmission::new(BusyWindows::default());
+    let round_trip = 400 * MS;
+    admission.on_admitted(Time::ZERO, CallId(0), 0);
+    let mut now = Time::ZERO + round_trip;
+    admission.on_ended(now, CallId(0), true);
+    admission.on_batch_ended(now, 0, round_trip);
+    for id in 0..100 {
+        admission.hold(now, queued_call(CallId(id), 0, Bytes::new()), now + 10 * SECOND);
+    }
+    let mut bursts = Vec::new();
+    for _ in 0..4 {
+        assert!(admission.expire(now).is_empty());
+        let mut call_count = 0;
+        while let Some(queued_call) = admission.next_call(now) {
+            admission.on_admitted(now, queued_call.call.id, 4_000);
+            call_count += 1;
+        }
+        bursts.push((now.since(Time::ZERO).as_millis(), call_count));
+        now = admission.next_wake().expect("calls are waiting");
+    }
+    assert_eq!(bursts, [(400, 2), (450, 2), (500, 2), (550, 2)]);
 }
 
 #[test]

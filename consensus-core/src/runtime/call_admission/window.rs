@@ -5,9 +5,16 @@
 //! above that of an unloaded path. That base differs between clusters and changes with the links,
 //! the disks and the calls, so the window measures it the way BBR does: when the latency is too
 //! high, it drains its own queue, and takes the latency that remains as the base.
+//!
+//! A transaction holds its locks while it queues, so a queue also multiplies the conflicts, whose
+//! retries add to the load. While conflicts are frequent, the window allows a shorter queue.
 
 use crate::Time;
-use core::time::Duration;
+use alloc::sync::Arc;
+use core::{
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    time::Duration,
+};
 
 /// The latency up to which the window always grows. It fills any batch, and is far below the
 /// timeouts of callers and protocols.
@@ -15,14 +22,23 @@ const LATENCY_ALLOWED_MIN: Duration = Duration::from_millis(100);
 /// A call that is faster has met no queue. It may also have missed the bottleneck, like a local
 /// read, so it does not count in the latency.
 const PROMPT_LATENCY: Duration = Duration::from_millis(25);
+/// Conflicts are frequent above one for this many results.
+const RESULTS_PER_CONFLICT: u64 = 16;
 /// The cost of a call without its body: about the size of its messages and records.
 const CALL_COST: u64 = 256;
-const LIMIT_INITIAL: u64 = 64 << 10;
-/// Up to this cost or this number of calls, nothing is held back.
+/// Up to this cost or this number of calls, nothing is held back. The groups of a host
+/// [share](BusyWindows) both, but each may have one call open.
 const LIMIT_MIN: u64 = 32 << 10;
 const OPEN_CALLS_MIN: usize = 4;
+/// The resolution of the runtime's timers.
+const GAP_MIN: Duration = Duration::from_millis(1);
 /// How long a low latency shows that the path can be fast. BBR keeps its minimum for as long.
 const MINIMUM_PERIOD: Duration = Duration::from_secs(10);
+
+/// Counts the windows of one host that have open calls. Its groups share their links and their
+/// disk, so a minimum for each would add up to a long queue.
+#[derive(Clone, Debug, Default)]
+pub(in crate::runtime) struct BusyWindows(Arc<AtomicUsize>);
 
 /// An open call's share of the window.
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +52,7 @@ pub(super) struct Charge {
 struct Round {
     started_at: Time,
     completed_cost: u64,
+    completed_count: u64,
     /// The number of completed calls that were not prompt, and the sum of their latencies.
     slow_count: u32,
     slow_latency_sum: Duration,
@@ -43,8 +60,8 @@ struct Round {
     has_drained_call: bool,
     was_full: bool,
     exceeded_minimum: bool,
-    /// The number of calls that arrived, and the sum of their timeouts.
-    arrival_count: u32,
+    /// The number of calls that were admitted, and the sum of their timeouts.
+    timeout_count: u32,
     timeout_sum: Duration,
 }
 
@@ -82,7 +99,9 @@ impl RecentMinimum {
 
 #[derive(Debug)]
 pub(super) struct Window {
+    /// Applies where it exceeds the minimum.
     limit: u64,
+    busy_windows: BusyWindows,
     open_cost: u64,
     open_count: usize,
     /// The latency above which the limit is cut.
@@ -90,10 +109,14 @@ pub(super) struct Window {
     /// The mean latency of the last round's slow calls. Zero if it had none.
     latency: Duration,
     lowest_latency: RecentMinimum,
+    /// The longest round trip to a peer.
+    round_trip: Duration,
     /// Whether the latency has risen under load since the window was last idle.
     has_seen_queue: bool,
     /// The mean timeout of the latest calls.
     timeout: Duration,
+    /// The service's total of conflicts at the start of the round.
+    conflict_count: u64,
     round: Round,
     drain: Option<Drain>,
     /// When a call was last admitted or ended.
@@ -106,16 +129,19 @@ pub(super) struct Window {
 }
 
 impl Window {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(busy_windows: BusyWindows) -> Self {
         Self {
-            limit: LIMIT_INITIAL,
+            limit: 0,
+            busy_windows,
             open_cost: 0,
             open_count: 0,
             allowed_latency: LATENCY_ALLOWED_MIN,
             latency: Duration::ZERO,
             lowest_latency: RecentMinimum::default(),
+            round_trip: Duration::ZERO,
             has_seen_queue: false,
             timeout: Duration::ZERO,
+            conflict_count: 0,
             round: Round::default(),
             drain: None,
             last_progress_at: Time::ZERO,
@@ -125,12 +151,40 @@ impl Window {
         }
     }
 
-    pub(super) const fn has_room(&self) -> bool {
-        self.open_cost < self.limit || self.open_count < OPEN_CALLS_MIN || self.may_exceed_limit
+    pub(super) fn has_room(&self) -> bool {
+        self.open_cost < self.limit || self.may_exceed_limit || {
+            let (cost_min, count_min) = self.minimum();
+            self.open_cost < cost_min || self.open_count < count_min
+        }
+    }
+
+    /// This window's share of [`LIMIT_MIN`] and [`OPEN_CALLS_MIN`].
+    fn minimum(&self) -> (u64, usize) {
+        match self.busy_windows.0.load(Relaxed) {
+            0 | 1 => (LIMIT_MIN, OPEN_CALLS_MIN),
+            count => (LIMIT_MIN / count as u64, OPEN_CALLS_MIN.div_ceil(count)),
+        }
+    }
+
+    fn grow_by(&mut self, cost: u64) {
+        self.limit = self.limit.max(self.minimum().0).saturating_add(cost);
     }
 
     pub(super) const fn is_empty(&self) -> bool {
         self.open_count == 0
+    }
+
+    pub(super) const fn open_cost(&self) -> u64 {
+        self.open_cost
+    }
+
+    /// How long to pause, if a quarter of the window has been admitted since `earlier_cost` was open.
+    /// A whole window would travel as one message and complete at once, and the link would be idle
+    /// during every round trip.
+    pub(super) fn gap_after_burst(&self, earlier_cost: u64) -> Option<Duration> {
+        let burst_cost = self.open_cost.saturating_sub(earlier_cost);
+        let gap = self.round_trip.min(self.latency) / 8;
+        (gap >= GAP_MIN && burst_cost >= self.limit.max(LIMIT_MIN) / 4).then_some(gap)
     }
 
     /// The time that a call needs once it is admitted, with a reserve for the queue to grow.
@@ -143,9 +197,10 @@ impl Window {
         self.latency
     }
 
-    /// Notes the time that the caller of a new call will wait.
-    pub(super) fn on_arrived(&mut self, timeout: Duration) {
-        self.round.arrival_count = self.round.arrival_count.saturating_add(1);
+    /// Notes the time that an admitted call had left when it arrived. Rejected calls do not count,
+    /// because most are retries at the end of their timeout.
+    pub(super) fn note_timeout(&mut self, timeout: Duration) {
+        self.round.timeout_count = self.round.timeout_count.saturating_add(1);
         self.round.timeout_sum = self.round.timeout_sum.saturating_add(timeout);
     }
 
@@ -158,26 +213,33 @@ impl Window {
         if self.is_empty() && now.since(self.last_progress_at) >= self.allowed_latency {
             self.has_seen_queue = false;
             // An idle time would lower the measured rate.
-            let Round { arrival_count, timeout_sum, .. } = self.round;
-            self.round = Round { started_at: now, arrival_count, timeout_sum, ..Round::default() };
+            let Round { timeout_count, timeout_sum, .. } = self.round;
+            self.round = Round { started_at: now, timeout_count, timeout_sum, ..Round::default() };
+        }
+        if self.is_empty() {
+            self.busy_windows.0.fetch_add(1, Relaxed);
         }
         let cost = CALL_COST + body_bytes as u64;
         self.open_cost += cost;
         self.open_count += 1;
         self.may_exceed_limit = false;
-        self.round.exceeded_minimum |= self.exceeds_minimum();
+        self.round.exceeded_minimum = self.round.exceeded_minimum || self.exceeds_minimum();
         self.last_progress_at = now;
         Charge { admitted_at: now, cost }
     }
 
-    const fn exceeds_minimum(&self) -> bool {
-        self.open_cost > LIMIT_MIN + LIMIT_MIN / 2 && self.open_count > OPEN_CALLS_MIN + 1
+    fn exceeds_minimum(&self) -> bool {
+        let (cost_min, count_min) = self.minimum();
+        self.open_cost > cost_min + cost_min / 2 && self.open_count > count_min + 1
     }
 
     /// Frees the share of a call that ended without a result, and so says nothing about the rate.
-    pub(super) const fn release(&mut self, now: Time, charge: Charge) {
+    pub(super) fn release(&mut self, now: Time, charge: Charge) {
         self.open_cost -= charge.cost;
         self.open_count -= 1;
+        if self.is_empty() {
+            self.busy_windows.0.fetch_sub(1, Relaxed);
+        }
         self.last_progress_at = now;
         self.stall_count = 0;
     }
@@ -190,6 +252,7 @@ impl Window {
         }
         let round = &mut self.round;
         round.completed_cost += charge.cost;
+        round.completed_count += 1;
         let latency = now.since(charge.admitted_at);
         let has_met_no_queue = if latency < PROMPT_LATENCY {
             self.latency.is_zero() && round.slow_count == 0 && !round.has_drained_call
@@ -203,23 +266,28 @@ impl Window {
         };
         // Growing only between rounds would take long: double, like TCP's slow start.
         if has_met_no_queue && round.was_full && self.limit < 2 * (self.open_cost + charge.cost) {
-            self.limit += charge.cost;
+            self.grow_by(charge.cost);
         }
     }
 
     /// Reconsiders the limit if a round is over. To be called after a batch of completions.
-    pub(super) fn adjust(&mut self, now: Time) {
-        if now.since(self.round.started_at) < self.allowed_latency || self.round.completed_cost == 0
-        {
+    pub(super) fn adjust(&mut self, now: Time, conflict_count: u64, round_trip: Duration) {
+        let round_length = self.allowed_latency.max(LATENCY_ALLOWED_MIN);
+        if now.since(self.round.started_at) < round_length || self.round.completed_cost == 0 {
             return;
         }
+        self.round_trip = round_trip;
         let exceeded_minimum = self.exceeds_minimum();
         let next_round = Round { started_at: now, exceeded_minimum, ..Round::default() };
         let round = core::mem::replace(&mut self.round, next_round);
-        if let Some(timeout) = round.timeout_sum.checked_div(round.arrival_count) {
-            // Some rounds see only retries, which have little time left.
+        if let Some(timeout) = round.timeout_sum.checked_div(round.timeout_count) {
+            // A round may admit only a few retries.
             self.timeout = timeout.max(self.timeout / 2);
         }
+        let new_conflicts = conflict_count
+            .saturating_sub(core::mem::replace(&mut self.conflict_count, conflict_count));
+        let has_conflicts = new_conflicts > round.completed_count / RESULTS_PER_CONFLICT;
+        let allowance = if has_conflicts { PROMPT_LATENCY } else { LATENCY_ALLOWED_MIN };
         // Little's law: the open cost that gives a latency at the measured rate.
         let rate = round.completed_cost as f64 / now.since(round.started_at).as_secs_f64();
         let cost_for = |latency: Duration| (rate * latency.as_secs_f64()) as u64;
@@ -231,36 +299,38 @@ impl Window {
             self.allowed_latency = self.allowed_latency.min(self.latency_max());
             let drain = self.drain.take();
             if drain.is_some() || !round.exceeded_minimum {
-                self.adopt_base(drain);
+                self.adopt_base(drain, allowance);
             }
         } else if round.has_drained_call {
             return;
         } else {
             self.latency = Duration::ZERO;
             self.drain.take_if(|drain| drain.ends_at <= now);
-            self.allowed_latency = LATENCY_ALLOWED_MIN;
+            self.allowed_latency = allowance;
         }
 
         let allowed_latency = self.allowed_latency;
         if self.latency <= allowed_latency {
             if round.was_full {
                 // Slightly too much, so that a drain follows and corrects a base that is too high.
-                let target = cost_for(allowed_latency - self.latency + allowed_latency / 8);
-                self.limit = self.limit.saturating_add(target);
+                self.grow_by(cost_for(allowed_latency - self.latency + allowed_latency / 8));
             }
         } else if round.exceeded_minimum {
             let ends_at = now + 4 * self.latency;
             self.drain = Some(Drain { started_at: now, ends_at, previous_limit: self.limit });
-            self.limit = cost_for(allowed_latency / 2).min(self.limit).max(LIMIT_MIN);
+            let without_loss = allowed_latency - round_trip.min(allowed_latency / 2);
+            self.limit = cost_for(without_loss / 2).min(self.limit);
         }
     }
 
-    /// Takes the current latency as that of a path without this window's queue.
-    fn adopt_base(&mut self, drain: Option<Drain>) {
+    /// Takes the current latency as that of a path without this window's queue. A latency of
+    /// `allowance` is acceptable on any path.
+    fn adopt_base(&mut self, drain: Option<Drain>, allowance: Duration) {
         let was_too_slow = self.latency > self.allowed_latency;
-        self.allowed_latency = (self.latency * 3 / 2 + LATENCY_ALLOWED_MIN / 2)
+        // A lost packet delays the calls behind it by a round trip, which is no queue.
+        self.allowed_latency = (self.latency * 3 / 2 + allowance / 2 + self.round_trip)
             .min(self.latency_max())
-            .max(LATENCY_ALLOWED_MIN);
+            .max(allowance);
         if let Some(drain) = drain
             && was_too_slow
             && self.latency <= self.allowed_latency
@@ -289,5 +359,13 @@ impl Window {
         self.stalled_at = Some(now);
         self.last_progress_at = now;
         self.stall_count += 1;
+    }
+}
+
+impl Drop for Window {
+    fn drop(&mut self) {
+        if !self.is_empty() {
+            self.busy_windows.0.fetch_sub(1, Relaxed);
+        }
     }
 }

@@ -87,6 +87,7 @@ async fn a_caller_has_its_response_while_the_next_command_takes_long() {
         counters,
         Clock::start(),
         &options,
+        Default::default(),
     );
     tokio::spawn(async move {
         let reply = handle.call(ClientId(1), Sequence(1), body("a"));

@@ -141,6 +141,8 @@ pub(super) struct Gateway {
     /// slot. `slot_count` is the number of slots created so far, and `free_slots` lists the unused ones.
     slot_count: u64,
     free_slots: Vec<Sequence>,
+    /// The number of attempts that were retried after a conflict.
+    pub(super) conflict_count: u64,
     pub(super) reads_once: bool,
 }
 
@@ -196,6 +198,7 @@ impl Gateway {
             probes: SortedMap::new(),
             slot_count: 0,
             free_slots: Vec::new(),
+            conflict_count: 0,
             reads_once: false,
         }
     }
@@ -630,6 +633,7 @@ impl Gateway {
         if let Some(call) = self.pending_calls.get_mut(&call_number) {
             let delay = CONFLICT_DELAY * (1 << call.conflict_count.min(6));
             call.conflict_count += 1;
+            self.conflict_count += 1;
             let jitter = (call_number.wrapping_mul(GOLDEN_RATIO) >> 56) as u32;
             self.schedule(call_number, now + delay + delay * jitter / 256);
         }

@@ -293,6 +293,10 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
         Some(Compaction::Checkpoint { state_bytes, obsolete_bytes })
     }
 
+    fn conflict_count(&self) -> u64 {
+        self.gateway.conflict_count
+    }
+
     fn next_wake(&self) -> Option<Time> {
         let change_resend_at =
             self.membership_manager.as_ref().and_then(MembershipManager::next_wake);
