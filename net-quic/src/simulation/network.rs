@@ -87,8 +87,10 @@ pub(super) struct Network {
     pub(super) bytes_per_second: Option<NonZeroU64>,
     /// Whether the links of the test's machine are exempt from that limit.
     pub(super) has_unlimited_clients: bool,
-    /// When each link will have sent the packets in its queue.
-    busy_until: BTreeMap<(IpAddr, IpAddr), Duration>,
+    /// Whether that limit applies to all packets of a sender together.
+    pub(super) shares_uplinks: bool,
+    /// When each link will have sent the packets in its queue. An uplink has no receiver.
+    busy_until: BTreeMap<(IpAddr, Option<IpAddr>), Duration>,
     /// The active rules, each with the ID of its fault.
     pub(super) rules: Vec<(u64, FaultRule)>,
 }
@@ -122,7 +124,8 @@ impl Network {
         let is_exempt =
             self.has_unlimited_clients && [source, target].contains(&Some(TEST_MACHINE));
         if let Some(bytes_per_second) = self.bytes_per_second.filter(|_| !is_exempt) {
-            let busy_until = self.busy_until.entry((from.ip(), to.ip())).or_default();
+            let receiver = (!self.shares_uplinks).then(|| to.ip());
+            let busy_until = self.busy_until.entry((from.ip(), receiver)).or_default();
             let queue_delay = busy_until.saturating_sub(state.elapsed());
             if queue_delay > LINK_QUEUE_DELAY_MAX {
                 return;

@@ -144,6 +144,12 @@ impl World {
         lock(&self.0.state.network).has_unlimited_clients = is_unlimited;
     }
 
+    /// Applies [`set_bandwidth`](Self::set_bandwidth) to everything that a machine sends, instead of
+    /// to each of its links.
+    pub fn set_shared_uplinks(&self, is_shared: bool) {
+        lock(&self.0.state.network).shares_uplinks = is_shared;
+    }
+
     /// Adds a line to the trace.
     pub fn note(&self, text: impl fmt::Display) {
         let machine = Context::current().map_or(TEST_MACHINE, |context| context.machine.id);

@@ -1,23 +1,30 @@
-//! Goodput survives overload, in every kind of cluster. All times are virtual.
+//! Goodput survives overload, in every kind of cluster, and causes no election. All times are
+//! virtual. `OVERLOAD_SEEDS=FIRST..END` chooses other seeds.
 
 #![allow(clippy::unwrap_used)]
 
 use crate::{
-    slow_links::{SECOND, Workload, create_dir, set_delay, start, start_groups},
-    support::TIMEOUT,
+    slow_links::{NODES, SECOND, create_dir, set_delay},
+    support::{TIMEOUT, workload::Workload},
 };
 use bytes::Bytes;
-use consensus_core::{GroupId, runtime::Runnable, sim::suite::scaled};
-use consensus_node_core::replicated::{OverRaft, OverShards};
+use consensus_core::{Contract, GroupId, runtime::Runnable, sharded, sim::suite::scaled};
+use consensus_node_core::{
+    compiled,
+    replicated::{OverRaft, OverShards},
+};
 use multipaxos::MultiPaxos;
 use net_quic::{
     Client, Session,
+    node::{ReplicaSettings, RunningNode},
     simulation::{Simulation, World},
 };
 use paxos::Paxos;
 use raft::Raft;
 use std::{
+    cell::Cell,
     num::NonZeroU64,
+    rc::Rc,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::SeqCst},
@@ -31,43 +38,93 @@ use tokio::{
 };
 use twophase::TwoPhase;
 
-const LINK_BYTES_PER_SECOND: u64 = 2_000_000 / 8;
-static VALUE: [u8; 3_000] = [7; _];
+/// The callers that fill a link without overloading it.
+const FEW_CALLERS: usize = 24;
 
-/// Callers that write new keys in a closed loop.
+/// The links and the load that a seed draws.
+#[derive(Clone, Copy, Debug)]
+struct Conditions {
+    delay_ms: u64,
+    bytes_per_second: u64,
+    shares_uplinks: bool,
+    /// If so, the queue forms in the protocol. Otherwise it forms in the client.
+    has_unlimited_clients: bool,
+    /// How long a caller waits.
+    timeout: Duration,
+    value_bytes: u64,
+    /// The demand, as a multiple of the capacity.
+    factor: u64,
+    key_count: u64,
+    /// The number of groups or shards, where there are any.
+    part_count: u64,
+}
+
+impl Conditions {
+    fn draw(world: &World) -> Self {
+        let is_one_in = |count| world.random(1..=count) == 1;
+        let delay_ms = world.random(1..=if is_one_in(4) { 300 } else { 20 });
+        let bytes_per_second = 125_000 * world.random(1..=4);
+        let shares_uplinks = is_one_in(3);
+        // The default of `cargo xtask cluster`.
+        let timeout_ms = 1_000 + 20 * delay_ms;
+        let bytes_per_timeout = bytes_per_second * timeout_ms / 1_000;
+        Self {
+            delay_ms,
+            bytes_per_second: bytes_per_second * (1 + u64::from(shares_uplinks)),
+            shares_uplinks,
+            has_unlimited_clients: !is_one_in(3),
+            timeout: Duration::from_millis(timeout_ms),
+            value_bytes: bytes_per_timeout / world.random(80..=160),
+            factor: world.random(3..=10),
+            key_count: if is_one_in(3) { 200 } else { u64::MAX },
+            part_count: world.random(1..=12),
+        }
+    }
+}
+
+/// Callers that write in a closed loop.
 struct Load {
     workload: Workload,
-    last_key: AtomicU64,
+    conditions: Conditions,
+    value: Bytes,
+    last_number: AtomicU64,
     /// The writes that succeeded within their timeout.
     write_count: AtomicU64,
 }
 
 impl Load {
-    fn new(workload: Workload) -> Arc<Self> {
-        Arc::new(Self { workload, last_key: AtomicU64::new(0), write_count: AtomicU64::new(0) })
-    }
-
     /// Returns the latency if the write succeeds.
-    async fn write(&self, session: &mut Session) -> Option<Duration> {
-        let key = 1 + self.last_key.fetch_add(1, SeqCst);
+    async fn write(&self, session: &mut Session, key: u64) -> Option<Duration> {
         let started_at = Instant::now();
-        let result = session.call(self.workload.write(key, &Bytes::from_static(&VALUE))).await;
+        let result = session.call(self.workload.write(key, &self.value)).await;
         self.workload.is_success(result.ok()?).then(|| started_at.elapsed())
     }
 
-    /// The callers give up after a second. They stop when the set is dropped.
+    /// A key that no other write has used.
+    fn new_key(&self) -> u64 {
+        let number = 1 + self.last_number.fetch_add(1, SeqCst);
+        number.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 16
+    }
+
+    /// The latency of a write without conflicts, or [`TIMEOUT`] if it fails.
+    async fn latency(&self, session: &mut Session) -> Duration {
+        self.write(session, self.new_key()).await.unwrap_or(TIMEOUT)
+    }
+
+    /// The callers time out and retry. They stop when the set is dropped.
     fn start(self: &Arc<Self>, clients: &[Client], caller_count: usize) -> JoinSet<()> {
         let mut callers = JoinSet::new();
         for client in clients.iter().cycle().take(caller_count) {
             let load = Arc::clone(self);
             let client = client.clone();
             callers.spawn(async move {
-                let mut session = client.session(TIMEOUT).await.unwrap();
-                session.patience = SECOND;
+                let Conditions { timeout, key_count, .. } = load.conditions;
+                let mut session = client.session(4 * TIMEOUT).await.unwrap();
+                session.patience = timeout;
                 loop {
-                    match load.write(&mut session).await {
+                    match load.write(&mut session, load.new_key() % key_count).await {
                         Some(_) => drop(load.write_count.fetch_add(1, SeqCst)),
-                        None => sleep(SECOND / 100).await,
+                        None => sleep(timeout / 100).await,
                     }
                 }
             });
@@ -75,135 +132,192 @@ impl Load {
         callers
     }
 
+    /// The mean number of writes in the time of one timeout.
     async fn rate(&self) -> f64 {
         let previous_count = self.write_count.load(SeqCst);
-        sleep(4 * SECOND).await;
+        sleep(4 * self.conditions.timeout).await;
         (self.write_count.load(SeqCst) - previous_count) as f64 / 4.0
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Debug)]
-enum Bottleneck {
-    /// The queue forms in the protocol.
-    PeerLinks,
-    /// The link of the callers is as thin, so the queue forms in the client.
-    AllLinks,
+/// How often any replica has learned of a new leader or epoch.
+type LeaderChanges = Rc<Cell<u64>>;
+
+async fn watch_leaders<A: Runnable>(replicas: &[RunningNode<A>], changes: &Cell<u64>) -> ! {
+    let mut last_leaders = vec![None; replicas.len()];
+    loop {
+        for (replica, last_leader) in replicas.iter().zip(&mut last_leaders) {
+            let status = replica.status();
+            let leader = status.leader.map(|leader| (leader, status.log.map(|log| log.epoch)));
+            if leader.is_some() && leader != *last_leader {
+                *last_leader = leader;
+                changes.set(changes.get() + 1);
+            }
+        }
+        sleep(SECOND / 20).await;
+    }
 }
 
-/// Where the queue forms, and the demand as a multiple of the capacity.
-fn conditions() -> impl Iterator<Item = (Bottleneck, f64)> {
-    [(Bottleneck::PeerLinks, 3.0), (Bottleneck::AllLinks, 3.0), (Bottleneck::PeerLinks, 10.0)]
-        .into_iter()
-        .take(scaled(3) as usize)
+/// Starts three nodes, with `group_count` groups if that is given. Returns the groups.
+fn install<A: Runnable>(
+    world: &World,
+    options: A::Options,
+    group_count: Option<u64>,
+    changes: &LeaderChanges,
+) -> Vec<GroupId> {
+    let groups: Vec<_> = (0..group_count.unwrap_or(1) as u32).map(GroupId).collect();
+    for id in NODES {
+        let dir = create_dir(world);
+        let options = options.clone();
+        let groups = groups.clone();
+        let changes = Rc::clone(changes);
+        world.install(id, async move |_| {
+            if const { compiled::is_hosted::<A>() } && group_count.is_some() {
+                let host = dir.start_host(dir.host_settings(id)?).await?;
+                let mut replicas = Vec::new();
+                for group in &groups {
+                    let settings = ReplicaSettings::<A>::new(*group, NODES);
+                    replicas.push(compiled::start_replica(&host, settings).await?);
+                }
+                watch_leaders(&replicas, &changes).await
+            }
+            let mut settings = dir.settings::<A>(id)?;
+            settings.protocol = options.clone();
+            watch_leaders(&[compiled::start(settings).await?], &changes).await
+        });
+    }
+    groups
 }
 
-/// Offers `factor` times the capacity. `quiet_client` has a connection of its own.
-async fn survives(
+/// Returns what was measured, as an error if it breaks a rule.
+async fn overload(
     world: &World,
     load: Arc<Load>,
-    clients: &[Client],
-    quiet_client: Client,
-    (bottleneck, factor): (Bottleneck, f64),
+    groups: &[GroupId],
+    changes: &Cell<u64>,
 ) -> Result<String, String> {
-    world.set_bandwidth(NonZeroU64::new(LINK_BYTES_PER_SECOND));
-    world.set_unlimited_clients(bottleneck == Bottleneck::PeerLinks);
+    let conditions = load.conditions;
+    let timeout = conditions.timeout;
+    set_delay(world, conditions.delay_ms);
+    world.set_bandwidth(NonZeroU64::new(conditions.bytes_per_second));
+    world.set_shared_uplinks(conditions.shares_uplinks);
+    world.set_unlimited_clients(conditions.has_unlimited_clients);
+    sleep(2 * timeout).await;
+    let client = create_dir(world).client().unwrap();
+    let clients: Vec<_> = groups.iter().map(|group| client.group(*group)).collect();
+    // It has connections of its own.
+    let quiet_client = create_dir(world).client().unwrap();
     let mut quiet_session = quiet_client.session(TIMEOUT).await.unwrap();
-    load.write(&mut quiet_session).await;
-    let normal_latency = load.write(&mut quiet_session).await.unwrap();
+    let mut normal_latency = Duration::ZERO;
+    load.latency(&mut quiet_session).await;
+    for _ in 0..3 {
+        normal_latency = normal_latency.max(load.latency(&mut quiet_session).await);
+    }
 
-    let few_callers = load.start(clients, 18);
-    sleep(2 * SECOND).await;
+    let few_callers = load.start(&clients, FEW_CALLERS);
+    sleep(2 * timeout).await;
+    let earlier_changes = changes.get();
     let capacity = load.rate().await;
-    // With a timeout of a second, as many callers as writes per second just keep up.
-    let many_callers = load.start(clients, (factor * capacity) as usize);
-    sleep(5 * SECOND).await;
+    // As many callers as writes per timeout just keep up.
+    let many_callers = load.start(&clients, (conditions.factor as f64 * capacity) as usize);
+    sleep(5 * timeout).await;
     let share = load.rate().await / capacity;
     let mut quiet_latency = Duration::ZERO;
     // On a full link of its machine, no node can help the quiet client.
-    if bottleneck == Bottleneck::PeerLinks {
+    if conditions.has_unlimited_clients {
         for _ in 0..5 {
-            let latency = load.write(&mut quiet_session).await;
-            quiet_latency = quiet_latency.max(latency.unwrap_or(TIMEOUT));
+            quiet_latency = quiet_latency.max(load.latency(&mut quiet_session).await);
         }
     }
     drop((few_callers, many_callers));
-    sleep(2 * SECOND).await;
-    let later_latency = load.write(&mut quiet_session).await.unwrap_or(TIMEOUT);
+    sleep(2 * timeout).await;
+    let later_latency = load.latency(&mut quiet_session).await;
+    let leader_changes = changes.get() - earlier_changes;
 
     let summary = format!(
-        "{bottleneck:?}, {factor} times {capacity}/s: share {share:.2}, quiet client {quiet_latency:?}, \
-         afterwards {later_latency:?} against {normal_latency:?}"
+        "share {share:.2} of {capacity}, quiet client {quiet_latency:?}, afterwards {later_latency:?} \
+         against {normal_latency:?}, {leader_changes} leader changes; {conditions:?}"
     );
-    // A known failure, which `docs/guides/clients.md` publishes: groups that share links serve the
-    // quiet client, but take up to 1.1 s.
-    let is_group = clients.len() > 1;
-    let is_quiet_client_served = quiet_latency <= SECOND || (is_group && quiet_latency < TIMEOUT);
-    let is_right = share >= 0.7 && is_quiet_client_served && later_latency <= 2 * normal_latency;
+    let is_right = share >= 0.7
+        && quiet_latency <= timeout
+        && later_latency <= 2 * normal_latency
+        && leader_changes == 0;
     if is_right { Ok(summary) } else { Err(summary) }
 }
 
-fn assert_all_right(results: impl Iterator<Item = Result<String, String>>) {
-    let results: Vec<_> = results.collect();
-    println!("{results:#?}");
-    assert!(results.iter().all(Result::is_ok));
+/// `options` gets the number of shards. Groups are drawn if `has_groups`.
+fn survives_overload<A: Runnable>(options: fn(u16) -> A::Options, has_groups: bool) {
+    assert!(!has_groups || A::CONTRACT == Contract::ReplicatedLog);
+    let seeds = std::env::var("OVERLOAD_SEEDS").unwrap_or_else(|_| format!("0..{}", scaled(3)));
+    let (first_seed, end) = seeds.split_once("..").expect("OVERLOAD_SEEDS is FIRST..END");
+    let mut failure_count = 0;
+    for seed in first_seed.parse().expect("a seed")..end.parse().expect("a seed") {
+        let result = Simulation::new(seed).check(async move |world| {
+            let conditions = Conditions::draw(&world);
+            let changes = LeaderChanges::default();
+            let options = options(conditions.part_count as u16);
+            let group_count = has_groups.then_some(conditions.part_count);
+            let groups = install::<A>(&world, options, group_count, &changes);
+            let load = Load {
+                workload: Workload::of::<A>(),
+                conditions,
+                value: vec![7; conditions.value_bytes as usize].into(),
+                last_number: AtomicU64::new(0),
+                write_count: AtomicU64::new(0),
+            };
+            overload(&world, Arc::new(load), &groups, &changes).await
+        });
+        println!("seed {seed}: {result:?}");
+        failure_count += u32::from(result.is_err());
+    }
+    assert_eq!(failure_count, 0);
 }
 
-fn survives_overload<A: Runnable>() {
-    assert_all_right(conditions().map(|condition| {
-        Simulation::new(1).check(async move |world| {
-            set_delay(&world, 10);
-            let client = start::<A>(&world).await;
-            let quiet_client = create_dir(&world).client().unwrap();
-            survives(&world, Load::new(Workload::of::<A>()), &[client], quiet_client, condition)
-                .await
-        })
-    }));
+fn survives_with_defaults<A: Runnable>() {
+    survives_overload::<A>(|_| A::Options::default(), false);
 }
 
 #[test]
 fn paxos_survives_overload() {
-    survives_overload::<Paxos>();
+    survives_with_defaults::<Paxos>();
 }
 
 #[test]
 fn multipaxos_survives_overload() {
-    survives_overload::<MultiPaxos>();
+    survives_with_defaults::<MultiPaxos>();
 }
 
 #[test]
 fn raft_survives_overload() {
-    survives_overload::<Raft>();
+    survives_with_defaults::<Raft>();
 }
 
 #[test]
 fn twophase_survives_overload() {
-    survives_overload::<TwoPhase>();
+    survives_with_defaults::<TwoPhase>();
 }
 
 #[test]
 fn threephase_survives_overload() {
-    survives_overload::<ThreePhase>();
+    // Classic mode assumes bounded delays, which a full link does not have.
+    let options = |_| threephase::Options { mode: threephase::Mode::Quorum, ..Default::default() };
+    survives_overload::<ThreePhase>(options, false);
 }
 
 #[test]
 fn a_replicated_coordinator_survives_overload() {
-    survives_overload::<OverRaft>();
+    survives_with_defaults::<OverRaft>();
 }
 
 #[test]
 fn shards_survive_overload() {
-    survives_overload::<OverShards>();
+    survives_overload::<OverShards>(
+        |shards| sharded::Options { shards, ..Default::default() },
+        false,
+    );
 }
 
 #[test]
 fn groups_survive_overload() {
-    assert_all_right(conditions().map(|condition| {
-        Simulation::new(1).check(async move |world| {
-            set_delay(&world, 10);
-            let clients = start_groups(&world).await;
-            let group = GroupId(1);
-            let quiet_client = create_dir(&world).client().unwrap().group(group);
-            survives(&world, Load::new(Workload::Puts), &clients, quiet_client, condition).await
-        })
-    }));
+    survives_overload::<Raft>(|_| raft::Options::default(), true);
 }

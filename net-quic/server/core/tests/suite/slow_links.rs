@@ -2,15 +2,14 @@
 
 #![allow(clippy::unwrap_used)]
 
-use crate::support::{TIMEOUT, call_until_final};
+use crate::support::{TIMEOUT, call_until_final, workload::Workload};
 use bytes::Bytes;
 use consensus_core::{
-    ClientId, Contract, GroupId, NodeId, Sequence, Wire as _, bank,
+    ClientId, GroupId, NodeId, Sequence,
     fault::{Fault, Rate},
-    kv::{self, store::KeyValue},
+    kv::store::KeyValue,
     runtime::Runnable,
     service::Answer,
-    sharded::store,
 };
 use consensus_node_core::replicated::{OverRaft, OverShards};
 use multipaxos::MultiPaxos;
@@ -33,54 +32,6 @@ use twophase::TwoPhase;
 
 pub(crate) const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
-
-#[derive(Clone, Copy)]
-pub(crate) enum Workload {
-    Puts,
-    Transfers,
-    ShardedPuts,
-}
-
-impl Workload {
-    pub(crate) fn of<A: Runnable>() -> Self {
-        let settings = A::cluster_settings(&A::Options::default());
-        match A::CONTRACT {
-            _ if settings.iter().any(|(name, _)| *name == "shards") => Self::ShardedPuts,
-            Contract::AtomicCommit => Self::Transfers,
-            Contract::Register | Contract::ReplicatedLog => Self::Puts,
-        }
-    }
-
-    pub(crate) fn write(self, key: u64, value: &Bytes) -> Bytes {
-        match self {
-            Self::Puts => kv::put(&key.to_le_bytes(), value),
-            Self::Transfers => {
-                let deposit = |node| bank::Update { node: NodeId(node), account: key, delta: 1 };
-                let updates = [1, 2, 3].map(deposit).into();
-                kv::encode(&bank::Operation::Transfer { age: key, updates, note: value.clone() })
-            }
-            Self::ShardedPuts => {
-                let put = |part| store::Step::Put {
-                    key: format!("{part} {key}").into(),
-                    value: value.slice(..value.len() / 3),
-                };
-                kv::encode(&store::Operation::Transact { steps: (0..3).map(put).collect() })
-            }
-        }
-    }
-
-    pub(crate) fn is_success(self, result: Bytes) -> bool {
-        match self {
-            Self::Puts => kv::Outcome::decode(result).is_ok(),
-            Self::Transfers => {
-                matches!(bank::Outcome::decode(result), Ok(bank::Outcome::Committed { .. }))
-            }
-            Self::ShardedPuts => {
-                matches!(store::Outcome::decode(result), Ok(store::Outcome::Committed { .. }))
-            }
-        }
-    }
-}
 
 /// Clients that write new keys in a closed loop.
 #[derive(Default)]
@@ -113,7 +64,7 @@ impl Load {
     }
 }
 
-pub(crate) async fn start<A: Runnable>(world: &World) -> Client {
+async fn start<A: Runnable>(world: &World) -> Client {
     let dir = create_dir(world);
     for id in NODES {
         let dir = dir.clone();
@@ -126,7 +77,7 @@ pub(crate) async fn start<A: Runnable>(world: &World) -> Client {
 }
 
 /// Starts six Raft groups on three hosts, and returns a client of each.
-pub(crate) async fn start_groups(world: &World) -> Vec<Client> {
+async fn start_groups(world: &World) -> Vec<Client> {
     let groups = || (1..=6).map(GroupId);
     let dir = create_dir(world);
     for id in NODES {
