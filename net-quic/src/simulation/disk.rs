@@ -118,6 +118,10 @@ impl Inode {
         Ok(self.file.metadata()?.len())
     }
 
+    fn has_name(&self) -> bool {
+        self.file.metadata().is_ok_and(|metadata| metadata.nlink() > 0)
+    }
+
     fn content(&self) -> io::Result<Vec<u8>> {
         let mut content = vec![0; self.length()? as usize];
         self.file.read_exact_at(&mut content, 0)?;
@@ -143,7 +147,7 @@ pub(super) enum Trap {
 
 #[derive(Default)]
 pub(super) struct Disk {
-    /// By inode number. The order differs between runs, so this is never iterated.
+    /// By inode number. The order differs between runs, so nothing may depend on it.
     inodes: BTreeMap<u64, Weak<Inode>>,
     /// The files whose content differs from their durable content.
     dirty_inodes: Vec<Arc<Inode>>,
@@ -175,6 +179,7 @@ impl Disk {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             open_result => open_result?,
         };
+        self.inodes.retain(|_, inode| inode.strong_count() > 0);
         let weak_inode = self.inodes.entry(file.metadata()?.ino()).or_default();
         Ok(Some(weak_inode.upgrade().unwrap_or_else(|| {
             let journal = Mutex::default();
@@ -233,6 +238,8 @@ impl Disk {
         }
         journal.unsynced_changes.push(change);
         if !self.dirty_inodes.iter().any(|dirty_inode| Arc::ptr_eq(dirty_inode, inode)) {
+            // No power loss can bring back a file that nothing refers to.
+            self.dirty_inodes.retain(|inode| Arc::strong_count(inode) > 1 || inode.has_name());
             self.dirty_inodes.push(Arc::clone(inode));
         }
         Ok(())
