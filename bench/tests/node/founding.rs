@@ -182,3 +182,39 @@ for_both_logs!(
     members_with_different_origins_form_no_quorum,
     invalid_arguments_leave_the_store_blank
 );
+
+#[test]
+fn a_tail_reports_the_commands_behind_a_gap() {
+    use consensus_core::{Token, node::MemoryStore};
+    let create =
+        |id| Node::create(id, &MEMBERS, MemoryStore::new(), multipaxos::Options::default());
+    let mut nodes: [multipaxos::Node<_>; 3] = MEMBERS.map(|id| create(id).unwrap());
+    let mut now = Duration::ZERO;
+    let mut run = |nodes: &mut [multipaxos::Node<_>; 3], millis, isolated_index| {
+        for _ in 0..millis {
+            now += Duration::from_millis(1);
+            for from in 0..3 {
+                let mut messages = Vec::new();
+                nodes[from].step(now, |to, bytes| messages.push((to, bytes.to_vec()))).unwrap();
+                while nodes[from].next_event().is_some() {}
+                for (to, bytes) in messages {
+                    let to = usize::from(to.0) - 1;
+                    if isolated_index != Some(from) && isolated_index != Some(to) {
+                        nodes[to].receive(MEMBERS[from], bytes);
+                    }
+                }
+            }
+        }
+    };
+    run(&mut nodes, 2_000, None);
+    let leader = usize::from(nodes[0].leader().unwrap().0) - 1;
+    let [with_gap, without_gap] = [1, 2].map(|offset| (leader + offset) % 3);
+    nodes[leader].propose(Token(1), b"a");
+    run(&mut nodes, 4, Some(with_gap));
+    nodes[leader].propose(Token(2), b"b");
+    run(&mut nodes, 1, Some(without_gap));
+    nodes[with_gap].step(now, |_, _| {}).unwrap();
+    while nodes[with_gap].next_event().is_some() {}
+    let has_gap = |index: usize| nodes[index].log_tail().unwrap().has_gap;
+    assert!(has_gap(with_gap) && !has_gap(without_gap));
+}

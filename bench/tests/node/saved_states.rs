@@ -71,6 +71,11 @@ fn a_snapshot_is_no_import<P: Log>() {
         Node::<P, _>::create(ID, &[ID], TestStore::default(), P::Options::default()).unwrap();
     assert!(matches!(node.snapshot_at(Index::ZERO, "data"), Err(NodeError::EmptyLog)));
     assert!(matches!(node.snapshot_at(Index(7), "data"), Err(NodeError::SnapshotAhead { .. })));
+    // Raft's leader appends a no-op.
+    run(&mut node);
+    assert!(matches!(node.snapshot_at(Index::ZERO, "data"), Err(NodeError::EmptyLog)));
+    append(&mut node, "a");
+    assert!(matches!(node.snapshot_at(Index::ZERO, "data"), Err(NodeError::EmptyLog)));
 }
 
 for_both_logs!(

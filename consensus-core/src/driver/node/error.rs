@@ -71,9 +71,9 @@ pub enum NodeError {
         /// The last entry that `next_event` has returned since the node was opened.
         last_taken: Index,
     },
-    /// A state was handed in before the log had any entry. The node is unchanged.
+    /// A state was handed in that includes no entry of the log. The node is unchanged.
     #[error(
-        "the log is empty, so no snapshot can be saved yet: use `create_from` to start a cluster from a state"
+        "a snapshot must include an entry of the log: use `create_from` to start a cluster from a state"
     )]
     EmptyLog,
     /// [`NodeOptions::cluster`](super::NodeOptions::cluster) is not the ID that the node was created with.

@@ -65,6 +65,9 @@ pub struct LogTail {
     /// The commands after the last event that was taken. Some may have been acknowledged to clients,
     /// and others may never have been committed.
     pub commands: Vec<Run>,
+    /// Whether the node stores later commands that are left out. Multi-Paxos accepts them although it
+    /// has missed an earlier one, without which they cannot be applied. They may have been acknowledged.
+    pub has_gap: bool,
 }
 
 /// Import, restore and recovery under Raft and Multi-Paxos.
@@ -76,7 +79,8 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
     /// All `members` must be given the same index and bytes, and the same **new**
     /// [`NodeOptions::cluster`]. Nodes that differ in any of these drop each other's messages, so no
     /// survivor of an earlier cluster can take part. After a crash during this call,
-    /// [`open`](Self::open) finds either the node or a blank store.
+    /// [`open`](Self::open) finds either the node or a blank store, with which this call can be
+    /// repeated.
     ///
     /// # Errors
     /// As `create`, and if the options have no cluster ID or the index is zero.
@@ -127,7 +131,7 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
 
     /// The commands that this node has stored but not delivered, for the recovery from a lost quorum.
     /// [`open`](Self::open) a survivor without connecting it, step it once, and apply its events and
-    /// then these commands. Pass the resulting state to [`create_from`](Self::create_from).
+    /// then these commands, apart from those that a state on disk already includes. Pass the resulting state to [`create_from`](Self::create_from).
     ///
     /// `None` while a snapshot or other events remain to be taken, because the commands would not
     /// follow the application's state.
@@ -142,7 +146,11 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
         let runs = history.runs.iter().filter(|entries| entries.kind() == EntryKind::Command);
         let commands =
             runs.filter_map(|entries| entries.cut(last_taken.next()..entries.last().next()));
-        Some(LogTail { position: (history.accepted, history.last()), commands: commands.collect() })
+        Some(LogTail {
+            position: (history.accepted, history.last()),
+            commands: commands.collect(),
+            has_gap: self.protocol.view()?.last > history.last(),
+        })
     }
 }
 

@@ -38,6 +38,8 @@ pub(super) struct Snapshots {
     pub(super) last_taken: Index,
     /// An application with its state on disk may have applied later entries before this start.
     pub(super) may_be_ahead: bool,
+    /// Whether this start has asked for a snapshot.
+    was_due: bool,
     bytes_since_snapshot: u64,
     threshold_bytes: u64,
     /// Lengthens this node's interval between snapshots by up to a half, in units of 2^-17.
@@ -114,6 +116,7 @@ impl Snapshots {
             return None;
         }
         self.bytes_since_snapshot = 0;
+        self.was_due = true;
         Some(LogEvent::SnapshotDue)
     }
 
@@ -149,15 +152,17 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
     ///
     /// # Errors
     /// [`NodeError::SnapshotAhead`] if the application cannot have applied `index`, and
-    /// [`NodeError::EmptyLog`] for an attempt to import a state.
+    /// [`NodeError::EmptyLog`] for an attempt to import a state: one that is not empty, has the
+    /// index zero, and follows no [`LogEvent::SnapshotDue`].
     pub fn snapshot_at(&mut self, index: Index, state: impl Into<Bytes>) -> Result<(), NodeError> {
         let state = state.into();
-        let Snapshots { last_taken, may_be_ahead, .. } = self.log.snapshots;
+        let Snapshots { last_taken, may_be_ahead, was_due, .. } = self.log.snapshots;
         if index > last_taken && !may_be_ahead {
             return Err(NodeError::SnapshotAhead { index, last_taken });
         }
-        let is_log_empty = || self.protocol.view().is_some_and(|view| view.last == Index::ZERO);
-        if index == Index::ZERO && !state.is_empty() && is_log_empty() {
+        // Only this node would get an imported state. But a snapshot can be due before the first
+        // command, and an initial state need not be empty.
+        if index == Index::ZERO && !state.is_empty() && !was_due {
             return Err(NodeError::EmptyLog);
         }
         self.queue_snapshot(index, state);
