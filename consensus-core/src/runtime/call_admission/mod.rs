@@ -185,7 +185,9 @@ impl CallAdmission {
 
     fn next_expiry(&self) -> Time {
         let expires_in = self.earliest_deadline.since(Time::ZERO + self.window.time_needed());
-        (Time::ZERO + expires_in).max(self.last_expiry_at + EXPIRY_INTERVAL)
+        // The time needed has a reserve for this delay.
+        let interval = EXPIRY_INTERVAL.max(self.window.time_needed() / 8);
+        (Time::ZERO + expires_in).max(self.last_expiry_at + interval)
     }
 
     /// Removes and returns the waiting calls that could no longer finish in time.

@@ -17,8 +17,11 @@ use core::{
 };
 
 /// The latency up to which the window always grows. It fills any batch, and is far below the
-/// timeouts of callers and protocols.
-const LATENCY_ALLOWED_MIN: Duration = Duration::from_millis(100);
+/// timeouts of callers, and below the 100 ms after which protocols resend.
+const LATENCY_ALLOWED_MIN: Duration = Duration::from_millis(50);
+/// A shorter round would measure the rate of a single batch. The latency of one round is allowed
+/// until there is a measurement, and with any timeout.
+const ROUND_MIN: Duration = Duration::from_millis(100);
 /// A call that is faster has met no queue. It may also have missed the bottleneck, like a local
 /// read, so it does not count in the latency.
 const PROMPT_LATENCY: Duration = Duration::from_millis(25);
@@ -135,7 +138,7 @@ impl Window {
             busy_windows,
             open_cost: 0,
             open_count: 0,
-            allowed_latency: LATENCY_ALLOWED_MIN,
+            allowed_latency: ROUND_MIN,
             latency: Duration::ZERO,
             lowest_latency: RecentMinimum::default(),
             round_trip: Duration::ZERO,
@@ -179,11 +182,11 @@ impl Window {
     }
 
     /// How long to pause, if a quarter of the window has been admitted since `earlier_cost` was open.
-    /// A whole window would travel as one message and complete at once, and the link would be idle
-    /// during every round trip.
+    /// A whole window would travel as one message and complete at once, and each stage of the path
+    /// would be idle while the others work on it.
     pub(super) fn gap_after_burst(&self, earlier_cost: u64) -> Option<Duration> {
         let burst_cost = self.open_cost.saturating_sub(earlier_cost);
-        let gap = self.round_trip.min(self.latency) / 8;
+        let gap = self.latency / 8;
         (gap >= GAP_MIN && burst_cost >= self.limit.max(LIMIT_MIN) / 4).then_some(gap)
     }
 
@@ -272,7 +275,7 @@ impl Window {
 
     /// Reconsiders the limit if a round is over. To be called after a batch of completions.
     pub(super) fn adjust(&mut self, now: Time, conflict_count: u64, round_trip: Duration) {
-        let round_length = self.allowed_latency.max(LATENCY_ALLOWED_MIN);
+        let round_length = self.allowed_latency.max(ROUND_MIN);
         if now.since(self.round.started_at) < round_length || self.round.completed_cost == 0 {
             return;
         }
@@ -344,7 +347,7 @@ impl Window {
     /// until all calls are late. With a common maximum they drain together. Only a path that has not
     /// been fast lately may exceed it.
     fn latency_max(&self) -> Duration {
-        (self.timeout / 3).max(self.lowest_latency.get() * 5 / 4).max(LATENCY_ALLOWED_MIN)
+        (self.timeout / 3).max(self.lowest_latency.get() * 5 / 4).max(ROUND_MIN)
     }
 
     /// When the open calls count as stuck. They may all wait for one shard or lock that other calls
