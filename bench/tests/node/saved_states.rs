@@ -76,6 +76,11 @@ fn a_snapshot_is_no_import<P: Log>() {
     assert!(matches!(node.snapshot_at(Index::ZERO, "data"), Err(NodeError::EmptyLog)));
     append(&mut node, "a");
     assert!(matches!(node.snapshot_at(Index::ZERO, "data"), Err(NodeError::EmptyLog)));
+    node = reopen(node);
+    node.snapshot_at(Index::ZERO, "data").unwrap();
+    let events = run(&mut node);
+    assert!(events.iter().any(|event| matches!(event, LogEvent::Warning { .. })));
+    assert_eq!((node.snapshot_index(), node.skipped_snapshots()), (Index::ZERO, 1));
 }
 
 for_both_logs!(

@@ -131,7 +131,8 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
 
     /// The commands that this node has stored but not delivered, for the recovery from a lost quorum.
     /// [`open`](Self::open) a survivor without connecting it, step it once, and apply its events and
-    /// then these commands, apart from those that a state on disk already includes. Pass the resulting state to [`create_from`](Self::create_from).
+    /// then these commands, apart from those that a state on disk already includes. Pass the
+    /// resulting state to [`create_from`](Self::create_from).
     ///
     /// `None` while a snapshot or other events remain to be taken, because the commands would not
     /// follow the application's state.

@@ -89,7 +89,7 @@ pub enum LogEvent {
         /// The new leader.
         leader: NodeId,
     },
-    /// A new [`Node::warning`], which an operator must see.
+    /// A problem that an operator must see, such as a new [`Node::warning`].
     #[non_exhaustive]
     Warning {
         /// The problem and its remedy.

@@ -153,7 +153,8 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
     /// # Errors
     /// [`NodeError::SnapshotAhead`] if the application cannot have applied `index`, and
     /// [`NodeError::EmptyLog`] for an attempt to import a state: one that is not empty, has the
-    /// index zero, and follows no [`LogEvent::SnapshotDue`].
+    /// index zero, and follows no [`LogEvent::SnapshotDue`]. During the replay after a restart, that
+    /// is a [`LogEvent::Warning`] instead.
     pub fn snapshot_at(&mut self, index: Index, state: impl Into<Bytes>) -> Result<(), NodeError> {
         let state = state.into();
         let Snapshots { last_taken, may_be_ahead, was_due, .. } = self.log.snapshots;
@@ -163,7 +164,14 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
         // Only this node would get an imported state. But a snapshot can be due before the first
         // command, and an initial state need not be empty.
         if index == Index::ZERO && !state.is_empty() && !was_due {
-            return Err(NodeError::EmptyLog);
+            if !may_be_ahead {
+                return Err(NodeError::EmptyLog);
+            }
+            // A program that saves on a timer gets here when it restarts before its first command.
+            self.saves.skipped_count += 1;
+            let message = "a state of index zero was not saved: to import it, use `create_from`";
+            self.events.push_back(LogEvent::Warning { message: message.into() });
+            return Ok(());
         }
         self.queue_snapshot(index, state);
         Ok(())
