@@ -23,6 +23,8 @@ pub(crate) struct RoundTripChoice {
     needs_only_majority: bool,
     leaderless_since: Option<Time>,
     counts_all_until: Time,
+    /// The round trip that was waited for in vain. At the start, a distant voter is not known yet.
+    awaited_round_trip: Duration,
 }
 
 impl RoundTripChoice {
@@ -55,8 +57,13 @@ impl RoundTripChoice {
         let has_waited = |since| now.since(since) > LEADERLESS_ROUND_TRIPS * slowest;
         if self.leaderless_since.is_some_and(has_waited) {
             self.counts_all_until = now + ALL_VOTERS_PERIOD;
+            self.awaited_round_trip = slowest;
         }
-        if now < self.counts_all_until { slowest } else { needed }
+        if now < self.counts_all_until {
+            self.awaited_round_trip.clamp(needed, slowest)
+        } else {
+            needed
+        }
     }
 }
 
@@ -95,6 +102,16 @@ mod tests {
         let round_trips = &mut durations(&[2, 600, 2, 2]);
         let chosen = RoundTripChoice::default().choose(Time::ZERO, round_trips, 5, true);
         assert_eq!(chosen.as_millis(), 600);
+    }
+
+    #[test]
+    fn an_election_before_a_slow_voter_has_connected_does_not_make_it_count() {
+        let mut choice = log_choice();
+        let at = |millis| Time::ZERO + Duration::from_millis(millis);
+        choice.choose(at(0), &mut durations(&[2, 2, 2]), 5, false);
+        choice.choose(at(200), &mut durations(&[2, 2, 2]), 5, false);
+        let chosen = choice.choose(at(900), &mut durations(&[2, 600, 2, 2]), 5, true);
+        assert_eq!(chosen.as_millis(), 2);
     }
 
     #[test]
