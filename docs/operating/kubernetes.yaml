@@ -139,8 +139,9 @@ spec:
             periodSeconds: 5
             failureThreshold: 120
           resources:
-            # The volume below holds a state of 6.7 GiB, for which Raft and Multi-Paxos need up to twice as much memory.
-            # Change both sizes together, and raise the request as the state grows: docs/reference/data-directory.md.
+            # The volume below holds a state of 6.7 GiB, for which Raft and Multi-Paxos need up to twice as much memory,
+            # and more if values are below 1 KiB. Change both sizes together, and raise the request as the state grows:
+            # docs/reference/data-directory.md.
             requests: { cpu: 500m, memory: 512Mi }
             limits: { memory: 16Gi }
           volumeMounts: *mounts

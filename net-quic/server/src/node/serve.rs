@@ -83,6 +83,8 @@ async fn serve<R: Registry, A: Runnable>(
         settings.files = faulty_disk.clone();
     }
     let mut replicas = start_replicas(&flags.config, &config, settings).await?;
+    // The allocator would keep the buffers of the replay for as long as the node is idle.
+    mimalloc::collect(true);
     let mut pending_rejoin = flags
         .rejoin
         .as_ref()
