@@ -89,7 +89,8 @@ pub enum Refusal {
     /// This node is not the leader. Retry on the leader, which is given if it is known.
     #[error("this node is not the leader; {}", .0.map_or("the leader is not known".into(), |n| alloc::format!("node {n} is")))]
     NotLeader(Option<NodeId>),
-    /// A bounded queue is full. Retry later.
+    /// A queue is full, or the node could not finish the call in time. It was not executed: retry
+    /// later, or with a longer timeout.
     #[error("too many requests in flight; retry later")]
     Busy,
     /// The disk is full. Retry when space has been freed.

@@ -18,7 +18,11 @@ struct Path {
     /// The time that a call occupies the bottleneck.
     work: Duration,
     delay: Duration,
+    /// For how long in every three seconds nothing completes, as when a slow disk creates a file.
+    stall: Duration,
 }
+
+const INSTANT: Path = Path { work: Duration::ZERO, delay: Duration::ZERO, stall: Duration::ZERO };
 
 /// Callers in a closed loop.
 #[derive(Clone, Copy)]
@@ -90,11 +94,13 @@ fn run_groups(
             outcome.latency_max = outcome.latency_max.max(latency);
         }
         let mut start = |admission: &mut CallAdmission, id: CallId| {
-            let Path { work, delay } = sources[source_of[id.0 as usize]].path;
+            let Path { work, delay, stall } = sources[source_of[id.0 as usize]].path;
             admission.on_admitted(now, id, body_bytes);
             busy_until = busy_until.max(now) + work;
             let done_at = if work.is_zero() { now } else { busy_until };
-            completions.insert((done_at + delay, id.0 as usize));
+            let done_at = done_at + delay;
+            let phase = Duration::from_millis(done_at.since(Time::ZERO).as_millis() as u64 % 3_000);
+            completions.insert((done_at + stall.saturating_sub(phase), id.0 as usize));
         };
         let mut rejected_ids = Vec::new();
         for admission in &mut groups {
@@ -130,7 +136,8 @@ fn run_groups(
 }
 
 /// 500 calls per second.
-const FULL_LINK: Path = Path { work: Duration::from_millis(2), delay: Duration::from_millis(20) };
+const FULL_LINK: Path =
+    Path { work: Duration::from_millis(2), delay: Duration::from_millis(20), ..INSTANT };
 
 #[test]
 fn goodput_survives_three_and_ten_times_the_capacity() {
@@ -154,7 +161,7 @@ fn groups_that_share_a_link_keep_its_queue_short() {
 
 #[test]
 fn many_groups_on_a_long_link_are_not_throttled() {
-    let path = Path { work: Duration::ZERO, delay: 300 * MS };
+    let path = Path { delay: 300 * MS, ..INSTANT };
     let source = Source { callers: 960, timeout: 4 * SECOND, path };
     let outcome = run_groups(48, 20, &[source], 2_000, usize::MAX)[0];
     assert!(outcome.in_time >= 30_000, "{outcome:?}");
@@ -162,7 +169,7 @@ fn many_groups_on_a_long_link_are_not_throttled() {
 
 #[test]
 fn conflicts_do_not_multiply_the_load() {
-    let path = Path { work: Duration::from_micros(100), delay: MS };
+    let path = Path { work: Duration::from_micros(100), delay: MS, ..INSTANT };
     let source = Source { callers: 6_000, timeout: SECOND, path };
     let outcome = run_groups(1, 20, &[source], 256, 4_000)[0];
     assert!(outcome.in_time >= 80_000, "{outcome:?}");
@@ -170,7 +177,7 @@ fn conflicts_do_not_multiply_the_load() {
 
 #[test]
 fn conflicts_do_not_throttle_a_long_link() {
-    let path = Path { work: Duration::ZERO, delay: 200 * MS };
+    let path = Path { delay: 200 * MS, ..INSTANT };
     let source = Source { callers: 1_000, timeout: 3 * SECOND, path };
     let outcome = run_groups(1, 20, &[source], 256, 4_000)[0];
     assert!(outcome.in_time >= 36_000, "{outcome:?}");
@@ -221,7 +228,7 @@ fn a_slow_path_is_not_an_overload() {
     for (delay_millis, timeout) in [(80, SECOND), (300, SECOND), (700, SECOND), (1_000, 9 * SECOND)]
     {
         for body_bytes in [64, 8 << 10] {
-            let path = Path { work: Duration::ZERO, delay: delay_millis * MS };
+            let path = Path { delay: delay_millis * MS, ..INSTANT };
             let outcome = run(&[Source { callers: 400, timeout, path }], body_bytes)[0];
             let unthrottled = 400 * (10_000 / delay_millis);
             assert!(
@@ -233,23 +240,31 @@ fn a_slow_path_is_not_an_overload() {
 }
 
 #[test]
+fn a_stall_is_not_an_overload() {
+    for (delay_millis, stall_millis) in [(40, 300), (200, 500), (350, 800), (350, 1_200)] {
+        let path = Path { delay: delay_millis * MS, stall: stall_millis * MS, ..INSTANT };
+        let source = Source { callers: 600, timeout: 2 * SECOND, path };
+        let outcome = run_groups(1, 30, &[source], 256, usize::MAX)[0];
+        let unthrottled = 600 * 10 * (3_000 - stall_millis) / 3 / delay_millis;
+        assert!(
+            outcome.in_time >= unthrottled / 10 * 8,
+            "{delay_millis}, {stall_millis} ms: {outcome:?}"
+        );
+    }
+}
+
+#[test]
 fn local_reads_do_not_make_a_long_link_look_full() {
-    let source = |callers, delay| Source {
-        callers,
-        timeout: 5 * SECOND,
-        path: Path { work: Duration::ZERO, delay },
-    };
+    let source =
+        |callers, delay| Source { callers, timeout: 5 * SECOND, path: Path { delay, ..INSTANT } };
     let outcomes = run(&[source(2_000, 600 * MS), source(8, MS)], 256);
     assert!(outcomes[0].in_time >= 31_000 && outcomes[1].in_time >= 72_000, "{outcomes:?}");
 }
 
 #[test]
 fn stuck_calls_do_not_block_the_others() {
-    let source = |callers, delay| Source {
-        callers,
-        timeout: 30 * SECOND,
-        path: Path { work: Duration::ZERO, delay },
-    };
+    let source =
+        |callers, delay| Source { callers, timeout: 30 * SECOND, path: Path { delay, ..INSTANT } };
     let outcomes = run(&[source(3_000, 100 * SECOND), source(8, 2 * MS)], 256);
     assert!(outcomes[1].in_time >= 36_000, "{outcomes:?}");
 }

@@ -33,6 +33,8 @@ const CALL_COST: u64 = 256;
 /// [share](BusyWindows) both, but each may have one call open.
 const LIMIT_MIN: u64 = 32 << 10;
 const OPEN_CALLS_MIN: usize = 4;
+/// How much of a past round's rate still counts in the next.
+const RATE_DECAY: f64 = 0.75;
 /// The resolution of the runtime's timers.
 const GAP_MIN: Duration = Duration::from_millis(1);
 /// How long a low latency shows that the path can be fast. BBR keeps its minimum for as long.
@@ -112,6 +114,9 @@ pub(super) struct Window {
     /// The mean latency of the last round's slow calls. Zero if it had none.
     latency: Duration,
     lowest_latency: RecentMinimum,
+    /// The cost completed per second in the best recent round. A round with a stall, or after a cut,
+    /// shows less than the path can carry.
+    rate: f64,
     /// The longest round trip to a peer.
     round_trip: Duration,
     /// Whether the latency has risen under load since the window was last idle.
@@ -141,6 +146,7 @@ impl Window {
             allowed_latency: ROUND_MIN,
             latency: Duration::ZERO,
             lowest_latency: RecentMinimum::default(),
+            rate: 0.0,
             round_trip: Duration::ZERO,
             has_seen_queue: false,
             timeout: Duration::ZERO,
@@ -182,11 +188,11 @@ impl Window {
     }
 
     /// How long to pause, if a quarter of the window has been admitted since `earlier_cost` was open.
-    /// A whole window would travel as one message and complete at once, and each stage of the path
-    /// would be idle while the others work on it.
+    /// A whole window would travel as one message and complete at once, and the link would be idle
+    /// during every round trip.
     pub(super) fn gap_after_burst(&self, earlier_cost: u64) -> Option<Duration> {
         let burst_cost = self.open_cost.saturating_sub(earlier_cost);
-        let gap = self.latency / 8;
+        let gap = self.round_trip.min(self.latency) / 8;
         (gap >= GAP_MIN && burst_cost >= self.limit.max(LIMIT_MIN) / 4).then_some(gap)
     }
 
@@ -293,6 +299,8 @@ impl Window {
         let allowance = if has_conflicts { PROMPT_LATENCY } else { LATENCY_ALLOWED_MIN };
         // Little's law: the open cost that gives a latency at the measured rate.
         let rate = round.completed_cost as f64 / now.since(round.started_at).as_secs_f64();
+        let rate = rate.max(self.rate * RATE_DECAY);
+        self.rate = rate;
         let cost_for = |latency: Duration| (rate * latency.as_secs_f64()) as u64;
 
         if round.slow_count > 0 {
