@@ -23,12 +23,19 @@ const QUEUEING_DELAY_MAX: Duration = crate::protocol::round_trip::ROUND_TRIP_MAX
 /// Counts the groups of one node that are [awake](crate::Algorithm::is_awake), for [`Context::among`](super::Context::among). Cheap to
 /// clone.
 #[derive(Clone, Debug, Default)]
-pub struct AwakeGroups {
-    count: Arc<AtomicUsize>,
-    pub(super) busy_windows: BusyWindows,
+pub struct AwakeGroups(Counts);
+
+#[derive(Clone, Debug, Default)]
+struct Counts {
+    awake: Arc<AtomicUsize>,
+    busy_windows: BusyWindows,
 }
 
 impl AwakeGroups {
+    pub(super) const fn busy_windows(&self) -> &BusyWindows {
+        &self.0.busy_windows
+    }
+
     /// The queueing delay that is added to each round trip while `group_count` groups are awake.
     #[must_use]
     pub fn queue_of(group_count: usize) -> Duration {
@@ -38,7 +45,7 @@ impl AwakeGroups {
 
     /// Registers a starting group, as awake.
     pub(super) fn register(&self) -> AwakeRegistration {
-        self.count.fetch_add(1, Relaxed);
+        self.0.awake.fetch_add(1, Relaxed);
         AwakeRegistration {
             awake_groups: self.clone(),
             is_awake: true,
@@ -60,8 +67,8 @@ impl AwakeRegistration {
     #[inline]
     pub(super) fn set_awake(&mut self, is_awake: bool) {
         match (core::mem::replace(&mut self.is_awake, is_awake), is_awake) {
-            (false, true) => self.awake_groups.count.fetch_add(1, Relaxed),
-            (true, false) => self.awake_groups.count.fetch_sub(1, Relaxed),
+            (false, true) => self.awake_groups.0.awake.fetch_add(1, Relaxed),
+            (true, false) => self.awake_groups.0.awake.fetch_sub(1, Relaxed),
             _ => return,
         };
     }
@@ -70,7 +77,8 @@ impl AwakeRegistration {
     /// slowly: when thousands of groups quiesce together, a heartbeat scheduled with the old
     /// interval must still arrive in time.
     pub(super) fn queueing_delay(&mut self, now: Time) -> Duration {
-        let other_awake_count = self.awake_groups.count.load(Relaxed) - usize::from(self.is_awake);
+        let other_awake_count =
+            self.awake_groups.0.awake.load(Relaxed) - usize::from(self.is_awake);
         let (updated_at, previous_delay) = self.last_estimate;
         let decayed_delay = previous_delay.saturating_sub(now.since(updated_at) / 4);
         self.last_estimate = (now, AwakeGroups::queue_of(other_awake_count).max(decayed_delay));

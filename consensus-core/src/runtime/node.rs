@@ -255,7 +255,7 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
         Arc::clone(&counters),
         clock,
         &options,
-        awake_groups.map(|groups| groups.busy_windows.clone()).unwrap_or_default(),
+        awake_groups.map(|groups| groups.busy_windows().clone()).unwrap_or_default(),
     );
     let service_placement = match options.placement {
         Placement::Together => ServicePlacement::Inline(Box::new(service_runner)),
