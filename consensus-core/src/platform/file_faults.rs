@@ -1,6 +1,7 @@
 //! Fault injection above the real file system.
 
 use crate::file_system::{FileSystem, LogFile, RealFileSystem};
+use core::ops::Range;
 use std::{
     boxed::Box,
     io,
@@ -63,6 +64,15 @@ impl<F: FileFaults> FileSystem for F {
 
     fn read_written(&self, path: &Path, bytes_max: u64) -> io::Result<(Vec<u8>, usize)> {
         RealFileSystem.read_written(path, bytes_max)
+    }
+
+    fn read_part(
+        &self,
+        path: &Path,
+        range: Range<u64>,
+        bytes_max: u64,
+    ) -> io::Result<(Vec<u8>, usize, u64)> {
+        RealFileSystem.read_part(path, range, bytes_max)
     }
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn LogFile>> {

@@ -1,6 +1,7 @@
 //! The file-system interface of the log: small enough that a simulated file system, which loses
 //! unsynced writes, can implement it.
 
+use core::ops::Range;
 #[cfg(target_os = "linux")]
 use rustix::{
     fs::{Advice, SeekFrom},
@@ -52,6 +53,24 @@ pub trait FileSystem: Send + Sync + 'static {
         let bytes = self.read(path, bytes_max)?;
         let written_len = bytes.len();
         Ok((bytes, written_len))
+    }
+    /// Like [`read_written`](Self::read_written), but starts at `range.start`, and may stop at
+    /// `range.end`. Also returns the file's length. The default reads to the end of the file, so a
+    /// start needs memory for two whole segments of the log.
+    ///
+    /// # Errors
+    /// As [`read`](Self::read).
+    fn read_part(
+        &self,
+        path: &Path,
+        range: Range<u64>,
+        bytes_max: u64,
+    ) -> io::Result<(Vec<u8>, usize, u64)> {
+        let (mut bytes, written_len) = self.read_written(path, bytes_max)?;
+        let length = bytes.len() as u64;
+        let start = range.start.min(length) as usize;
+        bytes.drain(..start);
+        Ok((bytes, written_len.saturating_sub(start), length))
     }
     /// Creates an empty file, replacing any existing one. A symlink is replaced, not followed.
     ///
@@ -174,24 +193,33 @@ pub trait LogFile: Send {
     }
 }
 
-/// See [`FileSystem::read_written`].
-fn read_written(file: &File, bytes_max: u64) -> io::Result<(Vec<u8>, usize)> {
+/// See [`FileSystem::read_part`].
+fn read_part(
+    mut file: &File,
+    range: Range<u64>,
+    bytes_max: u64,
+) -> io::Result<(Vec<u8>, usize, u64)> {
     let length = file.metadata()?.len();
     if length > bytes_max {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
-    let length = usize::try_from(length).map_err(io::Error::other)?;
+    let stored_range = range.start.min(length)..range.end.min(length);
+    let part_len =
+        usize::try_from(stored_range.end - stored_range.start).map_err(io::Error::other)?;
     // Skip the preallocated, unwritten space, which is most of a log's newest file.
     #[cfg(target_os = "linux")]
-    if let Some(sparse_contents) =
-        read_sparse(file, length, |position| rustix::fs::seek(file, position))?
+    if let Some((bytes, written_len)) =
+        read_sparse(file, stored_range, |position| rustix::fs::seek(file, position))?
     {
-        return Ok(sparse_contents);
+        return Ok((bytes, written_len, length));
     }
-    let mut bytes = Vec::with_capacity(length);
-    file.take(bytes_max).read_to_end(&mut bytes)?;
+    if range.start > 0 {
+        io::Seek::seek(&mut file, io::SeekFrom::Start(range.start))?;
+    }
+    let mut bytes = Vec::with_capacity(part_len);
+    file.take(bytes_max.min(range.end - range.start)).read_to_end(&mut bytes)?;
     let written_len = bytes.len();
-    Ok((bytes, written_len))
+    Ok((bytes, written_len, length))
 }
 
 /// The operating system's file system. New files are readable only by their owner, regardless of
@@ -218,8 +246,18 @@ impl FileSystem for RealFileSystem {
     }
 
     fn read_written(&self, path: &Path, bytes_max: u64) -> io::Result<(Vec<u8>, usize)> {
+        let (bytes, written_len, _) = self.read_part(path, 0..u64::MAX, bytes_max)?;
+        Ok((bytes, written_len))
+    }
+
+    fn read_part(
+        &self,
+        path: &Path,
+        range: Range<u64>,
+        bytes_max: u64,
+    ) -> io::Result<(Vec<u8>, usize, u64)> {
         let file = File::open(path)?;
-        let read_result = read_written(&file, bytes_max);
+        let read_result = read_part(&file, range, bytes_max);
         // A running node shrinks the files that it deletes, which must not look like damage.
         if file.metadata()?.nlink() == 0 && !path.exists() {
             return Err(io::ErrorKind::NotFound.into());
@@ -328,8 +366,8 @@ fn try_lock(file: File) -> io::Result<Option<Box<dyn Send>>> {
 #[cfg(target_os = "linux")]
 const HOLE_PROBE_BYTES: u64 = 64 << 10;
 
-/// Reads the first `length` bytes of a sparse file, skipping its holes, and also returns where the
-/// data ends. Returns `None`, with the file rewound, if the file system cannot report holes. `seek`
+/// Reads `range` of a sparse file, skipping its holes, and also returns how many bytes precede the
+/// end of the data. Returns `None`, with the file rewound, if the file system cannot report holes. `seek`
 /// is `lseek` on this file.
 ///
 /// Some ZFS versions report data that is not yet written back as a hole (openzfs/zfs#15526).
@@ -337,45 +375,49 @@ const HOLE_PROBE_BYTES: u64 = 64 << 10;
 #[cfg(target_os = "linux")]
 fn read_sparse(
     file: &File,
-    length: usize,
+    range: Range<u64>,
     seek: impl Fn(SeekFrom) -> rustix::io::Result<u64>,
 ) -> io::Result<Option<(Vec<u8>, usize)>> {
     // Any other error is a disk error. Reading on from that position would make the file look
     // corrupt.
     let is_unsupported = |error| matches!(error, Errno::INVAL | Errno::OPNOTSUPP | Errno::NOSYS);
     // The kernel maps these zero pages lazily.
-    let mut bytes = std::vec![0; length];
-    let file_end = length as u64;
-    let (mut offset, mut data_end) = (0, 0);
-    while offset < file_end {
+    let mut bytes = std::vec![0; (range.end - range.start) as usize];
+    let position_of = |offset: u64| (offset - range.start) as usize;
+    let (mut offset, mut data_end) = (range.start, 0);
+    while offset < range.end {
         let extent = match seek(SeekFrom::Data(offset)) {
             // Nothing but holes up to the end.
-            Err(Errno::NXIO) => Ok((file_end, file_end)),
+            Err(Errno::NXIO) => Ok((range.end, range.end)),
             data_start => data_start
                 .and_then(|data_start| Ok((data_start, seek(SeekFrom::Hole(data_start))?))),
         };
         let (data_start, hole_start) = match extent {
-            Ok((data_start, hole_start)) => (data_start.min(file_end), hole_start.min(file_end)),
+            Ok((data_start, hole_start)) => (data_start.min(range.end), hole_start.min(range.end)),
             Err(error) if is_unsupported(error) => {
                 seek(SeekFrom::Start(0))?;
                 return Ok(None);
             }
             Err(error) => return Err(error.into()),
         };
-        if data_start > offset || hole_start < file_end {
+        if data_start > offset || hole_start < range.end {
             // Disable readahead. Cached pages count as data, and reading them triggers more
             // readahead, so the whole preallocated space would be read.
             let _ = rustix::fs::fadvise(file, 0, None, Advice::Random);
         }
-        let probe = &mut bytes[offset as usize..data_start.min(offset + HOLE_PROBE_BYTES) as usize];
+        let probe =
+            &mut bytes[position_of(offset)..position_of(data_start.min(offset + HOLE_PROBE_BYTES))];
         file.read_exact_at(probe, offset)?;
         if len_without_trailing_zeros(probe) > 0 {
             seek(SeekFrom::Start(0))?;
             return Ok(None);
         }
-        file.read_exact_at(&mut bytes[data_start as usize..hole_start as usize], data_start)?;
+        file.read_exact_at(
+            &mut bytes[position_of(data_start)..position_of(hole_start)],
+            data_start,
+        )?;
         if hole_start > data_start {
-            data_end = hole_start as usize;
+            data_end = position_of(hole_start);
         }
         offset = hole_start;
     }
@@ -508,8 +550,9 @@ mod tests {
         file.sync_all()?;
         rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?;
         let hole_offset = rustix::fs::seek(&file, SeekFrom::Hole(0))?;
-        let contents =
-            read_sparse(&file, PREALLOCATED_BYTES, |position| rustix::fs::seek(&file, position))?;
+        let contents = read_sparse(&file, 0..PREALLOCATED_BYTES as u64, |position| {
+            rustix::fs::seek(&file, position)
+        })?;
         let (bytes, written_len) = contents.expect("the system knows its holes");
         assert_eq!(
             (written_len as u64, len_without_trailing_zeros(&bytes[..written_len])),
@@ -528,7 +571,9 @@ mod tests {
         RealFile(file.try_clone()?).allocate(PREALLOCATED_BYTES as u64)?;
         let hole_offset = || rustix::fs::seek(&file, SeekFrom::Hole(0));
         let hole_offset_before = hole_offset()?;
-        read_sparse(&file, PREALLOCATED_BYTES, |position| rustix::fs::seek(&file, position))?;
+        read_sparse(&file, 0..PREALLOCATED_BYTES as u64, |position| {
+            rustix::fs::seek(&file, position)
+        })?;
         assert!(hole_offset()? <= hole_offset_before + HOLE_PROBE_BYTES, "{}", hole_offset()?);
         Ok(())
     }
@@ -536,7 +581,7 @@ mod tests {
     /// Fails with `error` after the file position has moved.
     fn read_with_failing_seek(file: &File, error: Errno) -> io::Result<Option<(Vec<u8>, usize)>> {
         let seek_count = Cell::new(0);
-        read_sparse(file, 5, |position| {
+        read_sparse(file, 0..5, |position| {
             seek_count.set(seek_count.get() + 1);
             match seek_count.get() {
                 2 => Err(error),
@@ -557,7 +602,7 @@ mod tests {
     fn a_reported_hole_that_contains_data_is_not_trusted() {
         for reported_data_end in [0, 2] {
             let mut file = small_file();
-            let contents = read_sparse(&file, 5, |position| match position {
+            let contents = read_sparse(&file, 0..5, |position| match position {
                 SeekFrom::Data(offset) if offset < reported_data_end => Ok(offset),
                 SeekFrom::Data(_) => Err(Errno::NXIO),
                 SeekFrom::Hole(_) => Ok(reported_data_end),

@@ -6,6 +6,7 @@ use super::{
     wal::{FileSystem, LogFile},
 };
 use crate::platform::NodeBug;
+use core::ops::Range;
 use std::{
     borrow::ToOwned,
     boxed::Box,
@@ -59,6 +60,15 @@ impl Files<'_> {
 
     pub(super) fn read_written(self, path: &Path, limit: u64) -> io::Result<(Vec<u8>, usize)> {
         retry_interrupted(|| self.0.read_written(path, limit))
+    }
+
+    pub(super) fn read_part(
+        self,
+        path: &Path,
+        range: Range<u64>,
+        limit: u64,
+    ) -> io::Result<(Vec<u8>, usize, u64)> {
+        retry_interrupted(|| self.0.read_part(path, range.clone(), limit))
     }
 
     pub(super) fn create(self, path: &Path) -> io::Result<Box<dyn LogFile>> {

@@ -20,7 +20,7 @@ use consensus_core::{
 };
 use std::{
     fs::{File, Metadata, Permissions},
-    os::unix::fs::{MetadataExt as _, PermissionsExt},
+    os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -52,6 +52,37 @@ fn an_acknowledged_record_survives_a_restart() {
     assert_eq!(contents(other_group_records), [(1, b"other".to_vec())]);
     assert_eq!(opened.durable(GROUP), Lsn(4));
     assert_eq!(opened.report.torn, None);
+}
+
+/// A segment is read in parts of 2 MiB: write groups straddle them, exceed them, and end in zeros.
+#[test]
+fn a_long_segment_is_recovered_whole_and_its_damage_is_found() {
+    let directory = TempDir::new().unwrap();
+    format(directory.path(), IDENTITY).unwrap();
+    let reports = Reports::default();
+    let open = || Wal::open(directory.path(), IDENTITY, Options::default(), reports.clone());
+    let sizes = [700_000, 700_000, 700_000, 5 << 20, 9, 3 << 20, 1 << 20, 9, 9];
+    let payloads: Vec<_> =
+        (1..).zip(sizes).map(|(lsn, len)| (lsn, vec![lsn as u8 % 3; len])).collect();
+    let mut opened = open().unwrap();
+    for (lsn, payload) in &payloads {
+        append_and_wait(&mut opened.wal, &reports, *lsn, payload);
+    }
+    drop(opened);
+    // First as the newest segment, and then with a successor.
+    for _ in 0..2 {
+        let opened = open().unwrap();
+        assert!(contents(&opened.records) == payloads && opened.report.torn.is_none());
+    }
+    let paths = std::fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().path());
+    let mut segments = paths.filter(|path| path.extension().is_some_and(|end| end == "wal"));
+    let segment = segments
+        .find(|path| (10 << 20..20 << 20).contains(&path.metadata().unwrap().len()))
+        .unwrap();
+    File::options().write(true).open(segment).unwrap().write_all_at(&[7], 9 << 20).unwrap();
+    assert!(
+        matches!(open(), Err(OpenError::Damaged(damage)) if damage.lost == Some((GROUP, Lsn(6))))
+    );
 }
 
 #[test]

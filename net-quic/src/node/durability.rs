@@ -1,6 +1,7 @@
 //! Opens a node's storage, either a write-ahead log or memory.
 
 use super::{StartError, directory::DataDirectory, old_copy::LineageStore, random_u64};
+use crate::transport::tenancy::Tenancy;
 use consensus_core::platform;
 use consensus_core::{
     Boot, DiskId, GroupId, Lsn,
@@ -75,9 +76,14 @@ impl OpenedStorage {
 /// The subdirectory of the data directory that holds snapshots.
 pub(crate) const SNAPSHOTS_DIR: &str = "snapshots";
 
+/// A longer log is replayed from the disk. Most of its records may be obsolete, and keeping them would
+/// take more memory than the node needs while it runs.
+const SCANNED_RECORD_BYTES_MAX: usize = 4 << 20;
+
 pub(super) async fn open(
     (durability, files): (Durability, Arc<dyn FileSystem>),
     identity: wal::Identity,
+    tenancy: Tenancy,
 ) -> Result<OpenedStorage, StartError> {
     let reports = SharedReports::default();
     let Durability::Fsync { dir, options } = durability else {
@@ -99,7 +105,12 @@ pub(super) async fn open(
     let (opened_wal, records, lineage) = run_blocking(move || {
         let directory = DataDirectory { files: Arc::clone(&files), dir: dir.clone() };
         let lineage = LineageStore::new(directory, log_reports)?;
-        let (completion, log_memory_bytes) = (lineage.completion(), Eviction::BYTES_DEFAULT);
+        // Reading a log again costs little, unless each of many groups does so.
+        let log_memory_bytes = match tenancy {
+            Tenancy::Dedicated => SCANNED_RECORD_BYTES_MAX,
+            Tenancy::Shared => Eviction::BYTES_DEFAULT,
+        };
+        let completion = lineage.completion();
         let (opened_wal, records) =
             Wal::open_within(files, &dir, identity, options, completion, log_memory_bytes)?;
         lineage.record_start(&opened_wal)?;

@@ -40,6 +40,10 @@ impl RecordCollector {
         Self { selection, by_group: BTreeMap::new(), usage_by_group: BTreeMap::new() }
     }
 
+    pub(super) const fn wants_records(&self) -> bool {
+        !matches!(self.selection, Selection::Nothing)
+    }
+
     /// The newest record of `group` that was dropped to stay within the size limit.
     pub(super) fn last_dropped(&self, group: GroupId) -> Lsn {
         self.usage_by_group.get(&group).map_or(Lsn::ZERO, |usage| usage.last_dropped)

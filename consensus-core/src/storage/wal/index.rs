@@ -139,7 +139,7 @@ impl Reader {
             let offset = location.byte_range.start + position;
             let header = GroupHeader::decode_at(&bytes[position as usize..], offset, location.seed);
             let write_group_len = header.and_then(|header| {
-                header.decode_frames(&bytes, position, &mut frames)?;
+                header.decode_frames(&bytes[position as usize..], position, &mut frames)?;
                 Ok(header.length)
             });
             position += align_to_sector(write_group_len.map_err(|flaw| match flaw {

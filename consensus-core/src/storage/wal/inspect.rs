@@ -178,11 +178,7 @@ fn scan_separately(files: Files<'_>, dir: &Path, segment_number: u64) -> Option<
     let file = dir.join(segment_name(segment_number));
     let bytes = files.read(&file, FILE_BYTES_MAX).ok()?;
     let (header, seed) = SegmentHeader::decode(&bytes).ok()?;
-    Some(ScannedSegment {
-        scan: scan(&bytes, bytes.len(), &header, seed),
-        header,
-        length: bytes.len() as u64,
-    })
+    Some(ScannedSegment { scan: scan(&bytes, &header, seed), header, length: bytes.len() as u64 })
 }
 
 fn segment_report(dir: &Path, segment: &ScannedSegment) -> SegmentReport {

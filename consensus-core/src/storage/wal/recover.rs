@@ -10,7 +10,7 @@ use super::{
         StoredIdentity, VERSION, segment_name, segment_number,
     },
     ledger::Ledger,
-    scan::{Scan, scan},
+    scan::{Part, Scan, WriteGroup},
 };
 use crate::{DiskId, GroupId, Lsn, storage::files::Files};
 use std::{
@@ -20,6 +20,9 @@ use std::{
     string::{String, ToString},
     vec::Vec,
 };
+
+/// Segments are read in parts of this size, so that a start needs no more memory than a running node.
+const PART_BYTES: u64 = 2 << 20;
 
 /// The remains of the last, unacknowledged write group after a crash.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -152,9 +155,29 @@ pub(super) fn recover_damaged(
 struct LoadedSegment {
     header: SegmentHeader,
     seed: u32,
+    first_part: LoadedPart,
+}
+
+struct LoadedPart {
+    start: u64,
     bytes: Vec<u8>,
-    /// All bytes after this offset are zero.
+    /// All bytes after this many are zero.
     written_len: usize,
+    file_length: u64,
+}
+
+impl LoadedPart {
+    /// The bytes before `end`, where the segment ends unless its file does earlier.
+    fn before(&self, end: u64) -> Part<'_> {
+        let remaining_len = end.min(self.file_length).saturating_sub(self.start);
+        let len = remaining_len.min(self.bytes.len() as u64);
+        Part {
+            start: self.start,
+            bytes: &self.bytes[..len as usize],
+            written_len: self.written_len,
+            is_last: len == remaining_len,
+        }
+    }
 }
 
 struct Validator<'a> {
@@ -233,12 +256,22 @@ impl<'a> Validator<'a> {
         self.dir.join(segment_name(segment_number))
     }
 
+    fn read(&self, file: &Path, start: u64, len: u64) -> Result<LoadedPart, OpenError> {
+        let part = self.files.read_part(file, start..start + len, FILE_BYTES_MAX);
+        let (bytes, written_len, file_length) = part.map_err(io_error("read", file))?;
+        Ok(LoadedPart { start, bytes, written_len, file_length })
+    }
+
     fn load(&self, segment_number: u64) -> Result<LoadedSegment, OpenError> {
         let file = self.path(segment_number);
-        let (bytes, written_len) =
-            self.files.read_written(&file, FILE_BYTES_MAX).map_err(io_error("read", &file))?;
-        let (header, seed) =
-            SegmentHeader::decode(&bytes).map_err(|flaw| flaw_to_error(&file, 0, flaw))?;
+        let mut first_part = self.read(&file, 0, PART_BYTES)?;
+        // The header of very many groups is longer than a part.
+        if !first_part.before(u64::MAX).is_last && SegmentHeader::decode(&first_part.bytes).is_err()
+        {
+            first_part = self.read(&file, 0, FILE_BYTES_MAX)?;
+        }
+        let (header, seed) = SegmentHeader::decode(&first_part.bytes)
+            .map_err(|flaw| flaw_to_error(&file, 0, flaw))?;
         let stored_identity = &self.log.identity;
         check_equal(&file, "cluster", &stored_identity.cluster, &header.cluster)?;
         check_equal(&file, "node", &stored_identity.node, &header.node)?;
@@ -247,42 +280,30 @@ impl<'a> Validator<'a> {
             let reason = format!("it was written as segment {}", header.number);
             return Err(OpenError::OlderCopy { file, why: reason });
         }
-        Ok(LoadedSegment { header, seed, bytes, written_len })
+        Ok(LoadedSegment { header, seed, first_part })
     }
 
     /// Validates one segment. `successor` is the header of its successor, if it has one.
     fn validate_segment(
         &mut self,
-        mut loaded_segment: LoadedSegment,
+        LoadedSegment { header, seed, first_part }: LoadedSegment,
         successor: Option<&SegmentHeader>,
         visit_segment: &mut dyn FnMut(&ScannedSegment),
     ) -> Result<(), OpenError> {
-        let file = self.path(loaded_segment.header.number);
-        let length = loaded_segment.bytes.len() as u64;
-        if let Some(successor) = successor {
-            // Ignore any bytes that a truncated tail or a full disk left after the recorded end.
-            let end = usize::try_from(successor.previous_end).unwrap_or(usize::MAX);
-            loaded_segment.bytes.truncate(end);
-        }
-        let segment = ScannedSegment {
-            scan: scan(
-                &loaded_segment.bytes,
-                loaded_segment.written_len,
-                &loaded_segment.header,
-                loaded_segment.seed,
-            ),
-            header: loaded_segment.header,
-            length,
-        };
-        visit_segment(&segment);
+        let (file, length) = (self.path(header.number), first_part.file_length);
         if self.log.newest_segment.is_none() {
-            self.set_base_lsns(&segment.header);
+            self.set_base_lsns(&header);
         }
-        self.log.ledger.add_segment(segment.header.number, length);
-        for position in &segment.header.positions {
+        self.log.ledger.add_segment(header.number, length);
+        for position in &header.positions {
             self.log.ledger.release(position.group, position.released_before);
         }
-        self.collect_records(&file, &segment.scan, (&loaded_segment.bytes, loaded_segment.seed))?;
+        // Ignore any bytes that a truncated tail or a full disk left after the recorded end.
+        let end = successor.map_or(u64::MAX, |successor| successor.previous_end);
+        let mut scan = Scan::new(&header);
+        self.scan_parts(&file, (first_part, end), seed, &mut scan)?;
+        let segment = ScannedSegment { header, scan, length };
+        visit_segment(&segment);
         match successor {
             Some(successor) => self.check_successor(&file, &segment, successor)?,
             None => self.check_tail(&file, &segment)?,
@@ -306,14 +327,47 @@ impl<'a> Validator<'a> {
         }
     }
 
-    /// Collects the records of the intact write groups.
+    /// Scans a segment from its first part to `end`, and collects its records. Unless the log is only
+    /// inspected, `scan` keeps just the last write group.
+    fn scan_parts(
+        &mut self,
+        file: &Path,
+        (mut loaded_part, end): (LoadedPart, u64),
+        seed: u32,
+        scan: &mut Scan,
+    ) -> Result<(), OpenError> {
+        loop {
+            let (part, collected_count) = (loaded_part.before(end), scan.groups.len());
+            scan.extend(part, seed);
+            self.collect_records(file, &scan.groups[collected_count..], part, seed)?;
+            if part.is_last {
+                return Ok(());
+            }
+            let len = match part.group_header(scan.end, seed) {
+                _ if scan.groups.len() > collected_count => PART_BYTES,
+                Ok(header) if header.length > part.bytes_from(scan.end).len() as u64 => {
+                    header.length
+                }
+                // Either the log ends here, or it has a flaw. Only the whole rest can tell.
+                _ => FILE_BYTES_MAX,
+            };
+            if self.log.records.wants_records() {
+                scan.groups.drain(..scan.groups.len().saturating_sub(1));
+            }
+            drop(loaded_part);
+            loaded_part = self.read(file, scan.end, len)?;
+        }
+    }
+
+    /// Collects the records of intact write groups in `part`.
     fn collect_records(
         &mut self,
         file: &Path,
-        scan: &Scan,
-        (bytes, seed): (&[u8], u32),
+        write_groups: &[WriteGroup],
+        part: Part<'_>,
+        seed: u32,
     ) -> Result<(), OpenError> {
-        for write_group in &scan.groups {
+        for write_group in write_groups {
             let end = write_group.offset + write_group.length;
             self.log.ledger.record_write(seed, write_group.offset..end);
             for frame in &write_group.frames {
@@ -343,7 +397,7 @@ impl<'a> Validator<'a> {
                         }
                         let last_lsn = Lsn(first_lsn.0 + record_count - 1);
                         self.log.ledger.append(*group, *first_lsn, last_lsn);
-                        let payload = &bytes[*payload_offset as usize..];
+                        let payload = part.bytes_from(*payload_offset);
                         self.log.records.add_frame(*group, *first_lsn, payload, end_offsets);
                     }
                 }

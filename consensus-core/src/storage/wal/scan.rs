@@ -45,39 +45,76 @@ pub(super) struct Scan {
     pub(super) garbage_bytes: u64,
 }
 
-/// Scans the segment `bytes`, in which nothing was written after the offset `written_len`.
-pub(super) fn scan(bytes: &[u8], written_len: usize, header: &SegmentHeader, seed: u32) -> Scan {
-    let mut scan = Scan {
-        groups: Vec::new(),
-        end: header.first_group_offset(),
-        sequence: header.sequence,
-        chain_crc: header.chain_crc,
-        stop: None,
-        garbage_bytes: 0,
-    };
-    // Segments are preallocated, so the file's length does not show where the log ends.
-    let used_len = len_without_trailing_zeros(&bytes[..written_len.min(bytes.len())]) as u64;
-    while scan.end < used_len {
-        match decode_next_group(bytes, &scan, seed) {
-            Ok((write_group, chain_crc)) => {
-                scan.end = align_to_sector(write_group.offset + write_group.length);
-                scan.sequence = write_group.sequence;
-                scan.chain_crc = chain_crc;
-                scan.groups.push(write_group);
-            }
-            Err(flaw) => {
-                scan.garbage_bytes = used_len - scan.end;
-                scan.stop = Some(search_after_flaw(bytes, &scan, seed, flaw, used_len));
-                break;
+/// Consecutive bytes of a segment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Part<'a> {
+    /// The offset of `bytes` in the segment.
+    pub(super) start: u64,
+    pub(super) bytes: &'a [u8],
+    /// Nothing was written after this many of the bytes.
+    pub(super) written_len: usize,
+    /// Whether the segment ends with this part. Otherwise a flaw may be only the end of the part.
+    pub(super) is_last: bool,
+}
+
+impl<'a> Part<'a> {
+    /// The bytes from `offset` of the segment on.
+    pub(super) fn bytes_from(&self, offset: u64) -> &'a [u8] {
+        let position = usize::try_from(offset - self.start).ok();
+        position.and_then(|position| self.bytes.get(position..)).unwrap_or_default()
+    }
+
+    pub(super) fn group_header(&self, offset: u64, seed: u32) -> Result<GroupHeader, Flaw> {
+        GroupHeader::decode_at(self.bytes_from(offset), offset, seed)
+    }
+}
+
+impl Scan {
+    pub(super) fn new(header: &SegmentHeader) -> Self {
+        Self {
+            groups: Vec::new(),
+            end: header.first_group_offset(),
+            sequence: header.sequence,
+            chain_crc: header.chain_crc,
+            stop: None,
+            garbage_bytes: 0,
+        }
+    }
+
+    /// Scans on in `part`, which starts at or before the end of the last intact write group.
+    pub(super) fn extend(&mut self, part: Part<'_>, seed: u32) {
+        // Segments are preallocated, so the file's length does not show where the log ends.
+        let written_bytes = &part.bytes[..part.written_len.min(part.bytes.len())];
+        let used_len = part.start + len_without_trailing_zeros(written_bytes) as u64;
+        while self.end < used_len {
+            match decode_next_group(part, self, seed) {
+                Ok((write_group, chain_crc)) => {
+                    self.end = align_to_sector(write_group.offset + write_group.length);
+                    self.sequence = write_group.sequence;
+                    self.chain_crc = chain_crc;
+                    self.groups.push(write_group);
+                }
+                Err(flaw) if part.is_last => {
+                    self.garbage_bytes = used_len - self.end;
+                    self.stop = Some(search_after_flaw(part, self, seed, flaw, used_len));
+                    break;
+                }
+                Err(_) => break,
             }
         }
     }
+}
+
+/// Scans the whole segment `bytes`.
+pub(super) fn scan(bytes: &[u8], header: &SegmentHeader, seed: u32) -> Scan {
+    let mut scan = Scan::new(header);
+    scan.extend(Part { start: 0, bytes, written_len: bytes.len(), is_last: true }, seed);
     scan
 }
 
 /// Decodes the write group at `scan.end`, and returns it with its checksum.
-fn decode_next_group(bytes: &[u8], scan: &Scan, seed: u32) -> Result<(WriteGroup, u32), Flaw> {
-    let header = GroupHeader::decode(bytes, scan.end, seed)?;
+fn decode_next_group(part: Part<'_>, scan: &Scan, seed: u32) -> Result<(WriteGroup, u32), Flaw> {
+    let header = part.group_header(scan.end, seed)?;
     if header.sequence != scan.sequence + 1 {
         return Err(Flaw::InvalidContent("a write group is out of sequence"));
     }
@@ -85,7 +122,7 @@ fn decode_next_group(bytes: &[u8], scan: &Scan, seed: u32) -> Result<(WriteGroup
         return Err(Flaw::InvalidContent("a write group has a different predecessor"));
     }
     let mut frames = Vec::new();
-    header.decode_frames(bytes, scan.end, &mut frames)?;
+    header.decode_frames(part.bytes_from(scan.end), scan.end, &mut frames)?;
     let write_group =
         WriteGroup { offset: scan.end, length: header.length, sequence: header.sequence, frames };
     Ok((write_group, header.chain_crc))
@@ -93,22 +130,28 @@ fn decode_next_group(bytes: &[u8], scan: &Scan, seed: u32) -> Result<(WriteGroup
 
 /// Searches for later write groups after an invalid one. Tries every sector, because a length in
 /// corrupt data cannot be trusted.
-fn search_after_flaw(bytes: &[u8], scan: &Scan, seed: u32, flaw: Flaw, used_len: u64) -> ScanStop {
+fn search_after_flaw(
+    part: Part<'_>,
+    scan: &Scan,
+    seed: u32,
+    flaw: Flaw,
+    used_len: u64,
+) -> ScanStop {
     let mut stop = ScanStop { offset: scan.end, flaw, is_sealed: false, proven_lsns: Vec::new() };
     // The invalid group's own header may still be intact and tell which records it held.
-    if let Ok(header) = GroupHeader::decode(bytes, scan.end, seed) {
-        add_proven_lsns(bytes, scan.end, &header, &mut stop.proven_lsns);
+    if let Ok(header) = part.group_header(scan.end, seed) {
+        add_proven_lsns(part, scan.end, &header, &mut stop.proven_lsns);
     }
     let mut offset = scan.end + SECTOR_BYTES;
     while offset < used_len {
-        let Ok(header) = GroupHeader::decode(bytes, offset, seed) else {
+        let Ok(header) = part.group_header(offset, seed) else {
             offset += SECTOR_BYTES;
             continue;
         };
         // The invalid group has the number `scan.sequence + 1`. The writer starts a later group
         // only after it has synced that one.
         stop.is_sealed |= header.sequence > scan.sequence + 1;
-        add_proven_lsns(bytes, offset, &header, &mut stop.proven_lsns);
+        add_proven_lsns(part, offset, &header, &mut stop.proven_lsns);
         offset = align_to_sector(offset + header.length);
     }
     stop
@@ -117,7 +160,7 @@ fn search_after_flaw(bytes: &[u8], scan: &Scan, seed: u32, flaw: Flaw, used_len:
 /// Adds to `proven_lsns` the LSNs that a write group proves to have been written: those of its
 /// frames and those that it seals.
 fn add_proven_lsns(
-    bytes: &[u8],
+    part: Part<'_>,
     offset: u64,
     header: &GroupHeader,
     proven_lsns: &mut Vec<(GroupId, Lsn)>,
@@ -125,7 +168,7 @@ fn add_proven_lsns(
     proven_lsns.extend_from_slice(&header.sealed_lsns);
     let mut frames = Vec::new();
     // The frames before an invalid one are still valid evidence.
-    let _ = header.decode_frames(bytes, offset, &mut frames);
+    let _ = header.decode_frames(part.bytes_from(offset), offset, &mut frames);
     for frame in frames {
         if let Frame::Records { group, first: first_lsn, ends: end_offsets, .. } = frame
             && !end_offsets.is_empty()
@@ -172,7 +215,7 @@ mod tests {
         buffer.finish(seed, 512, 1, 0);
         buffer.forge(seed, 512, modify_bytes);
         bytes.extend_from_slice(buffer.bytes());
-        scan(&bytes, bytes.len(), &header, seed)
+        scan(&bytes, &header, seed)
     }
 
     fn overwrite_u32(offset: usize, value: u32) -> impl FnOnce(&mut [u8]) {
@@ -213,7 +256,7 @@ mod tests {
             bytes.extend_from_slice(&garbage);
             let _ = SegmentHeader::decode(&bytes);
             let _ = super::super::layout::StoredIdentity::decode(&bytes);
-            let _ = scan(&bytes, bytes.len(), &header, seed);
+            let _ = scan(&bytes, &header, seed);
         }
     }
 }

@@ -152,7 +152,7 @@ async fn open(
     }
     let storage_settings = (durability.clone(), settings.files);
     let opened_storage =
-        durability::open(storage_settings, wal::Identity { cluster, node }).await?;
+        durability::open(storage_settings, wal::Identity { cluster, node }, tenancy).await?;
     let metadata = match (directory.clone(), opened_storage.logged_groups()) {
         (Some(directory), logged_groups) => {
             run_blocking(move || Metadata::read(&directory, tenancy, &logged_groups)).await?

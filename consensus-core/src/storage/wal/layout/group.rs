@@ -260,15 +260,6 @@ pub(in super::super) struct GroupHeader {
 }
 
 impl GroupHeader {
-    /// Decodes the header of the write group at `offset` in `segment`.
-    pub(in super::super) fn decode(segment: &[u8], offset: u64, seed: u32) -> Result<Self, Flaw> {
-        let bytes = usize::try_from(offset)
-            .ok()
-            .and_then(|offset| segment.get(offset..))
-            .unwrap_or_default();
-        Self::decode_at(bytes, offset, seed)
-    }
-
     /// Decodes the header at the start of `bytes`, which were read from `offset` of a segment.
     pub(in super::super) fn decode_at(bytes: &[u8], offset: u64, seed: u32) -> Result<Self, Flaw> {
         if bytes.len() < GROUP_HEADER_BYTES {
@@ -308,15 +299,15 @@ impl GroupHeader {
         })
     }
 
-    /// Verifies and decodes all frames of the write group at `offset`. On an error, `frames` still
-    /// receives the frames before the invalid one.
+    /// Verifies and decodes all frames of the write group at the start of `group_bytes`. Their
+    /// offsets count from `offset`. On an error, `frames` still receives the frames before the
+    /// invalid one.
     pub(in super::super) fn decode_frames(
         &self,
-        segment: &[u8],
+        group_bytes: &[u8],
         offset: u64,
         frames: &mut Vec<Frame>,
     ) -> Result<(), Flaw> {
-        let group_bytes = &segment[offset as usize..];
         let group_len = self.length as usize;
         let mut tail_crc = self.initial_crc;
         let mut position = self.header_len;
