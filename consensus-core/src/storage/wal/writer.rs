@@ -506,6 +506,14 @@ impl Writer {
             self.state.next_segment = Some(segment);
             return Err(failure);
         }
+        // A large record that did not fit leaves space that would be lost until the segment is deleted.
+        // Recovery ignores it, so the truncation need not be durable, or succeed.
+        let unused_bytes = self.segment.length.saturating_sub(self.segment.end);
+        if (self.segment.length / 16..segment.length).contains(&unused_bytes)
+            && self.segment.file.set_len(self.segment.end).is_ok()
+        {
+            self.ledger.truncate_newest(self.segment.end);
+        }
         self.ledger.add_segment(segment.number, segment.length);
         self.segment = segment;
         self.publish_usage();
