@@ -20,9 +20,19 @@ struct Path {
     delay: Duration,
     /// For how long in every three seconds nothing completes, as when a slow disk creates a file.
     stall: Duration,
+    /// Until then, the path is instant.
+    slow_from: Time,
+    /// The part of `delay` that the node knows from its transport.
+    round_trip: Duration,
 }
 
-const INSTANT: Path = Path { work: Duration::ZERO, delay: Duration::ZERO, stall: Duration::ZERO };
+const INSTANT: Path = Path {
+    work: Duration::ZERO,
+    delay: Duration::ZERO,
+    stall: Duration::ZERO,
+    slow_from: Time::ZERO,
+    round_trip: Duration::ZERO,
+};
 
 /// Callers in a closed loop.
 #[derive(Clone, Copy)]
@@ -50,6 +60,12 @@ fn run(sources: &[Source], body_bytes: usize) -> Vec<Outcome> {
     run_groups(1, 20, sources, body_bytes, usize::MAX)
 }
 
+/// Runs 10 seconds in which one call starts per millisecond, and is not retried.
+fn run_open_loop(timeout: Duration, path: Path) -> Outcome {
+    let source = Source { callers: 10_000, timeout, path };
+    simulate(1, 10, &[source], (64, usize::MAX), true)[0]
+}
+
 /// Returns each source's calls that end in the last 10 of `seconds`. A caller's index is its ID,
 /// and selects its group. The groups share the bottleneck. Each open call locks one of `key_count`
 /// keys, and a call that meets a lock is aborted.
@@ -59,6 +75,16 @@ fn run_groups(
     sources: &[Source],
     body_bytes: usize,
     key_count: usize,
+) -> Vec<Outcome> {
+    simulate(group_count, seconds, sources, (body_bytes, key_count), false)
+}
+
+fn simulate(
+    group_count: usize,
+    seconds: u32,
+    sources: &[Source],
+    (body_bytes, key_count): (usize, usize),
+    is_open_loop: bool,
 ) -> Vec<Outcome> {
     let source_of: Vec<_> =
         sources.iter().enumerate().flat_map(|(i, source)| vec![i; source.callers]).collect();
@@ -94,7 +120,8 @@ fn run_groups(
             outcome.latency_max = outcome.latency_max.max(latency);
         }
         let mut start = |admission: &mut CallAdmission, id: CallId| {
-            let Path { work, delay, stall } = sources[source_of[id.0 as usize]].path;
+            let path = sources[source_of[id.0 as usize]].path;
+            let Path { work, delay, stall, .. } = if now < path.slow_from { INSTANT } else { path };
             admission.on_admitted(now, id, body_bytes);
             busy_until = busy_until.max(now) + work;
             let done_at = if work.is_zero() { now } else { busy_until };
@@ -104,11 +131,18 @@ fn run_groups(
         };
         let mut rejected_ids = Vec::new();
         for admission in &mut groups {
-            admission.on_batch_ended(now, (locks_met / key_count) as u64, Duration::ZERO);
+            admission.on_batch_ended(
+                now,
+                (locks_met / key_count) as u64,
+                sources[0].path.round_trip,
+            );
             rejected_ids.extend(admission.expire(now));
             while let Some(queued_call) = admission.next_call(now) {
                 start(admission, queued_call.call.id);
             }
+        }
+        if is_open_loop {
+            idle_callers = vec![now.since(Time::ZERO).as_millis() as usize];
         }
         for caller in idle_callers.drain(..) {
             let id = CallId(caller as u64);
@@ -191,7 +225,7 @@ fn a_window_that_completes_at_once_is_refilled_in_parts() {
     let mut now = Time::ZERO + round_trip;
     admission.on_ended(now, CallId(0), true);
     admission.on_batch_ended(now, 0, round_trip);
-    for id in 0..100 {
+    for id in 0..1_000 {
         admission.hold(now, queued_call(CallId(id), 0, Bytes::new()), now + 10 * SECOND);
     }
     let mut bursts = Vec::new();
@@ -205,7 +239,7 @@ fn a_window_that_completes_at_once_is_refilled_in_parts() {
         bursts.push((now.since(Time::ZERO).as_millis(), call_count));
         now = admission.next_wake().expect("calls are waiting");
     }
-    assert_eq!(bursts, [(400, 2), (450, 2), (500, 2), (550, 2)]);
+    assert_eq!(bursts, [(400, 16), (450, 16), (500, 16), (550, 14)]);
 }
 
 #[test]
@@ -251,6 +285,31 @@ fn a_stall_is_not_an_overload() {
             "{delay_millis}, {stall_millis} ms: {outcome:?}"
         );
     }
+}
+
+#[test]
+fn a_long_link_serves_a_load_from_its_start() {
+    let path = Path { delay: 600 * MS, round_trip: 600 * MS, ..INSTANT };
+    let outcome = run_open_loop(SECOND, path);
+    assert_eq!((outcome.rejected, outcome.late), (0, 0), "{outcome:?}");
+}
+
+#[test]
+fn a_disk_that_becomes_slow_fails_no_call() {
+    for (delay_millis, stall_millis) in [(100, 0), (400, 0), (400, 500), (400, 1_000), (700, 0)] {
+        for slow_from in [1_500, 2_900].map(|millis| Time::ZERO + millis * MS) {
+            let (delay, stall) = (delay_millis * MS, stall_millis * MS);
+            let outcome = run_open_loop(2 * SECOND, Path { delay, stall, slow_from, ..INSTANT });
+            assert_eq!(outcome.rejected + outcome.late, 0, "{delay:?}, {stall:?}: {outcome:?}");
+        }
+    }
+}
+
+#[test]
+fn a_link_that_becomes_too_thin_for_its_load_keeps_its_goodput() {
+    let path = Path { work: 4 * MS, slow_from: Time::ZERO + SECOND, ..FULL_LINK };
+    let outcome = run_open_loop(SECOND, path);
+    assert!(outcome.in_time >= 1_000 + 9 * 200, "{outcome:?}");
 }
 
 #[test]

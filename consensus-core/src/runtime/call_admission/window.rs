@@ -6,6 +6,9 @@
 //! the disks and the calls, so the window measures it the way BBR does: when the latency is too
 //! high, it drains its own queue, and takes the latency that remains as the base.
 //!
+//! A load that the window has not held back gives no reason for a drain: the calls at its front
+//! show the base.
+//!
 //! A transaction holds its locks while it queues, so a queue also multiplies the conflicts, whose
 //! retries add to the load. While conflicts are frequent, the window allows a shorter queue.
 
@@ -35,6 +38,8 @@ const LIMIT_MIN: u64 = 32 << 10;
 const OPEN_CALLS_MIN: usize = 4;
 /// How much of a past round's rate still counts in the next.
 const RATE_DECAY: f64 = 0.75;
+/// The longest queue that a window without pressure leaves room for.
+const RESERVE_MAX: Duration = Duration::from_secs(1);
 /// The resolution of the runtime's timers.
 const GAP_MIN: Duration = Duration::from_millis(1);
 /// How long a low latency shows that the path can be fast. BBR keeps its minimum for as long.
@@ -50,6 +55,8 @@ pub(in crate::runtime) struct BusyWindows(Arc<AtomicUsize>);
 pub(super) struct Charge {
     admitted_at: Time,
     cost: u64,
+    /// Whether so little was open before the call that it met no queue of this window.
+    is_first: bool,
 }
 
 /// The measurements since the limit was last reconsidered.
@@ -61,6 +68,8 @@ struct Round {
     /// The number of completed calls that were not prompt, and the sum of their latencies.
     slow_count: u32,
     slow_latency_sum: Duration,
+    /// The highest latency of a call that was [first](Charge::is_first).
+    first_latency: Option<Duration>,
     /// Whether a slow call that was admitted before the current drain has completed.
     has_drained_call: bool,
     was_full: bool,
@@ -232,9 +241,10 @@ impl Window {
         self.open_cost += cost;
         self.open_count += 1;
         self.may_exceed_limit = false;
-        self.round.exceeded_minimum = self.round.exceeded_minimum || self.exceeds_minimum();
+        let is_first = !self.exceeds_minimum();
+        self.round.exceeded_minimum |= !is_first;
         self.last_progress_at = now;
-        Charge { admitted_at: now, cost }
+        Charge { admitted_at: now, cost, is_first }
     }
 
     fn exceeds_minimum(&self) -> bool {
@@ -271,6 +281,10 @@ impl Window {
         } else {
             round.slow_count += 1;
             round.slow_latency_sum += latency;
+            if charge.is_first {
+                round.first_latency =
+                    Some(round.first_latency.map_or(latency, |first| first.max(latency)));
+            }
             !self.has_seen_queue && latency <= self.lowest_latency.get() * 9 / 8
         };
         // Growing only between rounds would take long: double, like TCP's slow start.
@@ -281,6 +295,11 @@ impl Window {
 
     /// Reconsiders the limit if a round is over. To be called after a batch of completions.
     pub(super) fn adjust(&mut self, now: Time, conflict_count: u64, round_trip: Duration) {
+        if self.rate == 0.0 {
+            // A long link holds more calls without a queue, and a window takes longer to grow on it.
+            let link_factor = round_trip.div_duration_f64(LATENCY_ALLOWED_MIN);
+            self.limit = self.limit.max(self.minimum().0 * link_factor as u64);
+        }
         let round_length = self.allowed_latency.max(ROUND_MIN);
         if now.since(self.round.started_at) < round_length || self.round.completed_cost == 0 {
             return;
@@ -310,7 +329,12 @@ impl Window {
             self.allowed_latency = self.allowed_latency.min(self.latency_max());
             let drain = self.drain.take();
             if drain.is_some() || !round.exceeded_minimum {
-                self.adopt_base(drain, allowance);
+                self.adopt_base(self.latency, drain, allowance);
+            } else if let Some(base) =
+                round.first_latency.filter(|_| !round.was_full && !has_conflicts)
+            {
+                // A drain would hold back a load that the path may well carry.
+                self.adopt_base(base, None, allowance);
             }
         } else if round.has_drained_call {
             return;
@@ -325,6 +349,10 @@ impl Window {
             if round.was_full {
                 // Slightly too much, so that a drain follows and corrects a base that is too high.
                 self.grow_by(cost_for(allowed_latency - self.latency + allowed_latency / 8));
+            } else {
+                // Keep room for the present load, in case the path stalls or becomes slower.
+                let reserve = (self.timeout / 2).min(RESERVE_MAX);
+                self.limit = self.limit.max(cost_for(self.latency + reserve));
             }
         } else if round.exceeded_minimum {
             let ends_at = now + 4 * self.latency;
@@ -334,14 +362,13 @@ impl Window {
         }
     }
 
-    /// Takes the current latency as that of a path without this window's queue. A latency of
+    /// Takes `base` as the latency of a path without this window's queue. A latency of
     /// `allowance` is acceptable on any path.
-    fn adopt_base(&mut self, drain: Option<Drain>, allowance: Duration) {
+    fn adopt_base(&mut self, base: Duration, drain: Option<Drain>, allowance: Duration) {
         let was_too_slow = self.latency > self.allowed_latency;
         // A lost packet delays the calls behind it by a round trip, which is no queue.
-        self.allowed_latency = (self.latency * 3 / 2 + allowance / 2 + self.round_trip)
-            .min(self.latency_max())
-            .max(allowance);
+        self.allowed_latency =
+            (base * 3 / 2 + allowance / 2 + self.round_trip).min(self.latency_max()).max(allowance);
         if let Some(drain) = drain
             && was_too_slow
             && self.latency <= self.allowed_latency
