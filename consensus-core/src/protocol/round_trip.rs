@@ -6,7 +6,7 @@
 //! five then delays no failover.
 
 use crate::{Algorithm, Contract, Members, Time, majority};
-use core::time::Duration;
+use core::{mem, time::Duration};
 
 /// The longest round trip to which timeouts adapt. An unbounded queue must not delay the failover
 /// from a dead leader forever.
@@ -22,6 +22,7 @@ const ALL_VOTERS_PERIOD: Duration = Duration::from_secs(60);
 pub(crate) struct RoundTripChoice {
     needs_only_majority: bool,
     leaderless_since: Option<Time>,
+    reachable_count: usize,
     counts_all_until: Time,
     /// The round trip that was waited for in vain. At the start, a distant voter is not known yet.
     awaited_round_trip: Duration,
@@ -44,6 +45,10 @@ impl RoundTripChoice {
         has_leader: bool,
     ) -> Duration {
         round_trips.sort_unstable();
+        // A new cluster waits for all its voters to connect, which says nothing about its timeouts.
+        if mem::replace(&mut self.reachable_count, round_trips.len()) < round_trips.len() {
+            self.leaderless_since = None;
+        }
         let slowest = round_trips.last().copied().unwrap_or_default();
         let quorum_size = majority(voter_count);
         let spare_count = voter_count.saturating_sub(quorum_size + 1);
@@ -110,7 +115,8 @@ mod tests {
         let at = |millis| Time::ZERO + Duration::from_millis(millis);
         choice.choose(at(0), &mut durations(&[2, 2, 2]), 5, false);
         choice.choose(at(200), &mut durations(&[2, 2, 2]), 5, false);
-        let chosen = choice.choose(at(900), &mut durations(&[2, 600, 2, 2]), 5, true);
+        choice.choose(at(1_900), &mut durations(&[2, 600, 2, 2]), 5, false);
+        let chosen = choice.choose(at(2_700), &mut durations(&[2, 600, 2, 2]), 5, true);
         assert_eq!(chosen.as_millis(), 2);
     }
 
