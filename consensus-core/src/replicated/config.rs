@@ -173,6 +173,7 @@ impl<H: Hosting> Config<H> {
             compact_every: self.compact_every,
             snapshot_part_bytes: self.snapshot_part_bytes,
             skips_leadership_proof: self.skips_leadership_proof,
+            is_confirmation: |_| false,
         }
     }
 }

@@ -43,6 +43,8 @@ pub(crate) struct HostConfig<G: Protocol, P: Protocol> {
     pub(crate) compact_every: usize,
     pub(crate) snapshot_part_bytes: usize,
     pub(crate) skips_leadership_proof: bool,
+    /// Whether an event of the hosted node only confirms leadership, so that later ones may overtake it.
+    pub(crate) is_confirmation: fn(&P::Event) -> bool,
 }
 
 impl<G: Algorithm, P: Algorithm> Clone for HostConfig<G, P> {

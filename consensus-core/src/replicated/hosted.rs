@@ -66,6 +66,11 @@ pub(super) struct HostedNode<P: Protocol> {
     /// The part of that record's encoding that follows the state, until the record is queued.
     checkpoint_tail: Bytes,
     pending_lsns: VecDeque<(Lsn, DurabilityCondition)>,
+    /// Selects the events that only confirm leadership. They wait outside the gate, which would make
+    /// the early events of later transactions wait for the same round trip.
+    is_confirmation: fn(&P::Event) -> bool,
+    /// Those events, each with the LSN that must be durable first.
+    confirmations: VecDeque<(Lsn, P::Event)>,
     /// The number of messages held at the end of the last batch.
     held_message_count: usize,
     forced_lsn: Lsn,
@@ -118,6 +123,7 @@ impl<P: Algorithm> HostedNode<P> {
         epoch: Epoch,
         last_lsn: Lsn,
         part_bytes: usize,
+        is_confirmation: fn(&P::Event) -> bool,
     ) -> Self {
         Self {
             incarnation,
@@ -134,6 +140,8 @@ impl<P: Algorithm> HostedNode<P> {
             checkpoint_lsn: None,
             checkpoint_tail: Bytes::new(),
             pending_lsns: VecDeque::new(),
+            is_confirmation,
+            confirmations: VecDeque::new(),
             held_message_count: 0,
             forced_lsn: last_lsn,
             next_reclaim_lsn: Lsn::ZERO,
@@ -252,6 +260,7 @@ impl<P: Algorithm> HostedNode<P> {
                 self.held_batch_counts.1 += 1;
             } else {
                 self.effects.forced_lsn = self.effects.last_lsn;
+                self.set_confirmations_aside();
             }
         }
         self.forced_lsn = self.effects.forced_lsn;
@@ -261,6 +270,18 @@ impl<P: Algorithm> HostedNode<P> {
         requests.extend(outlet.release_before.map(|before_lsn| self.release_request(before_lsn)));
         self.held_message_count = self.effects.held_messages.len();
         requests
+    }
+
+    fn set_confirmations_aside(&mut self) {
+        let Effects { events, held_event_count, early_event_count, forced_lsn, .. } =
+            &mut self.effects;
+        let new_events = *held_event_count + *early_event_count..;
+        let confirmations = events.extract_if(new_events, |event| (self.is_confirmation)(event));
+        self.confirmations.extend(confirmations.map(|event| (*forced_lsn, event)));
+    }
+
+    fn held_count(&self) -> usize {
+        self.effects.held_messages.len() + self.effects.held_event_count + self.confirmations.len()
     }
 
     /// Takes the proposals that flow control allows now.
@@ -361,14 +382,18 @@ impl<P: Algorithm> HostedNode<P> {
             self.pending_lsns.pop_front();
         }
         let durable_lsn = durable_lsn?;
-        let previous_held_count = self.effects.held_messages.len() + self.effects.held_event_count;
+        let previous_held_count = self.held_count();
         let mut outlet =
             HostedOutlet::<G, P> { incarnation: self.incarnation, effects, release_before: None };
         self.gate.open(durable_lsn, &mut self.effects, &mut outlet);
+        while let Some((_, event)) = self.confirmations.pop_front_if(|(lsn, _)| *lsn <= durable_lsn)
+        {
+            outlet.event(event);
+        }
         let release_request =
             outlet.release_before.map(|before_lsn| self.release_request(before_lsn));
         self.held_message_count = self.effects.held_messages.len();
-        if self.held_message_count + self.effects.held_event_count < previous_held_count {
+        if self.held_count() < previous_held_count {
             // A lower bound, because writes without held output are pending too.
             let pending_count = self.pending_lsns.len() as u64;
             self.held_batch_counts.1 = self.held_batch_counts.0.saturating_sub(pending_count);

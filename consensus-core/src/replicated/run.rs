@@ -286,8 +286,14 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         match P::recover(self.config.hosted_config.clone(), incarnation, records) {
             Ok(protocol) => {
                 let (last_lsn, part_bytes) = (self.log.last_lsn, self.config.snapshot_part_bytes);
-                let mut hosted =
-                    HostedNode::new(protocol, incarnation, epoch, last_lsn, part_bytes);
+                let mut hosted = HostedNode::new(
+                    protocol,
+                    incarnation,
+                    epoch,
+                    last_lsn,
+                    part_bytes,
+                    self.config.is_confirmation,
+                );
                 hosted.handle(now, Input::Start);
                 self.role = Role::Hosting(Box::new(hosted));
             }

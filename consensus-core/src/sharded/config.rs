@@ -143,6 +143,9 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Config<G, C> {
                     compact_every: options.compact_every,
                     snapshot_part_bytes: options.snapshot_part,
                     skips_leadership_proof: options.skips_leadership_proof(),
+                    is_confirmation: |event| {
+                        matches!(event, crate::contract::atomic_commit::Event::InDoubt { .. })
+                    },
                 };
                 local_replica_configs.insert(shard, host_config);
             }
