@@ -80,13 +80,14 @@ pub trait Protocol: Sized {
     }
 
     /// For a protocol that keeps whole copies of a state in its log: from now on, new copies may take
-    /// `room_bytes` in total. If `is_rewrite_due`, the protocol should also copy everything that it
-    /// needs, and then release all earlier records. Returns whether that begins in this batch.
+    /// `room_bytes` in total. With `rewrite_before`, the protocol should also copy what it needs of
+    /// the records before that one, oldest first and as far as the room allows, and release them.
+    /// Returns whether a copy begins in this batch.
     ///
     /// The driver repeats the call as the free space changes. The default does nothing.
     #[doc(hidden)]
-    fn grant_disk_room(&mut self, room_bytes: u64, is_rewrite_due: bool) -> bool {
-        let _ = (room_bytes, is_rewrite_due);
+    fn grant_disk_room(&mut self, room_bytes: u64, rewrite_before: Option<Lsn>) -> bool {
+        let _ = (room_bytes, rewrite_before);
         false
     }
 

@@ -85,6 +85,8 @@ pub(crate) struct Host<G: LogAlgorithm, P: Algorithm> {
     /// The bytes that new snapshots may take on the machine's disk.
     pub(crate) disk_room_bytes: u64,
     pub(super) rewrite: Rewrite,
+    /// The bound of the last rewrite, which is not repeated even if it has released less.
+    pub(crate) rewritten_before: Lsn,
     pub(super) role: Role<P>,
     /// The group's leader, as far as this replica knows.
     pub(crate) leader: Option<NodeId>,
@@ -261,6 +263,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             may_rewrite_snapshot: true,
             disk_room_bytes: u64::MAX,
             rewrite: Rewrite::Idle,
+            rewritten_before: Lsn::ZERO,
             role: Role::Idle,
             leader: None,
             is_transfer_pending: false,

@@ -30,7 +30,9 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             && self.replica().view().is_some_and(|view| view.last <= self.applied_index)
     }
 
-    pub(crate) const fn begin_rewrite(&mut self) {
+    /// Begins a rewrite, which will release at least the records before `before_lsn`.
+    pub(crate) const fn begin_rewrite(&mut self, before_lsn: Lsn) {
+        self.rewritten_before = before_lsn;
         self.rewrite = Rewrite::Starting;
     }
 

@@ -264,7 +264,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         let space_guard = &mut self.housekeeping.space;
         let Some(balance) = balance else {
             if mem::take(space_guard).is_active {
-                self.protocol.grant_disk_room(u64::MAX, false);
+                self.protocol.grant_disk_room(u64::MAX, None);
                 self.snapshot_reports.iter().for_each(|reports| reports.set_lacks_headroom(false));
             }
             return;
@@ -357,11 +357,13 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         );
         let rewrites = &mut space_guard.replica_rewrites;
         rewrites.observe(log_usage, live_bytes, is_retry);
-        let is_rewrite_due =
-            is_retry && !is_checkpoint_due && rewrites.is_worthwhile(log_usage, live_bytes);
-        if self.protocol.grant_disk_room(room_bytes, is_rewrite_due) {
-            rewrites.on_start(log_usage, live_bytes);
+        let is_stalled = is_retry && !is_checkpoint_due;
+        if is_stalled && rewrites.is_worthwhile(log_usage, live_bytes) {
+            rewrites.on_start(log_usage, live_bytes, self.effects.last().next());
         }
+        let may_copy = is_stalled || (rewrites.is_running && balance.is_paused);
+        let rewrite_before = rewrites.before_lsn.filter(|_| may_copy);
+        rewrites.is_running |= self.protocol.grant_disk_room(room_bytes, rewrite_before);
         // Entries would take the room of the copies. They wait at no other time, because they also
         // carry the checkpoints that shorten the log, and an election may need them.
         space_guard.rations_log_messages = rewrites.is_running && balance.is_paused;

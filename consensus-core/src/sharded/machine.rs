@@ -252,22 +252,30 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
         }
     }
 
-    /// The log is deleted only from its start, so either all replicas are rewritten or none.
-    fn grant_disk_room(&mut self, room_bytes: u64, is_rewrite_due: bool) -> bool {
-        let (mut are_all_ready, mut needed_bytes) = (is_rewrite_due, 0);
-        self.disk_room_bytes = room_bytes;
-        for NestedProtocol { protocol: host, .. } in self.shards.values_mut() {
-            are_all_ready = are_all_ready && host.can_rewrite();
-            needed_bytes += host.snapshot_bytes() as u64;
-            self.disk_room_bytes =
-                self.disk_room_bytes.saturating_sub(host.unwritten_snapshot_bytes());
+    /// The log is deleted only from its start, so the replicas are rewritten in the order in which
+    /// they pin it. Each copy then frees room for the next.
+    fn grant_disk_room(&mut self, room_bytes: u64, rewrite_before: Option<Lsn>) -> bool {
+        let hosts = self.shards.values();
+        let unwritten_bytes = hosts.map(|host| host.protocol.unwritten_snapshot_bytes()).sum();
+        self.disk_room_bytes = room_bytes.saturating_sub(unwritten_bytes);
+        let Some(before_lsn) = rewrite_before else {
+            return false;
+        };
+        let mut hosts: Vec<_> = self.shards.values_mut().collect();
+        hosts.retain(|host| host.released_before.max(host.protocol.rewritten_before) < before_lsn);
+        hosts.sort_by_key(|host| host.released_before);
+        let mut needed_bytes = 0;
+        let fits = |host: &&mut NestedProtocol<Host<G, C>>| {
+            needed_bytes += host.protocol.snapshot_bytes() as u64;
+            host.protocol.can_rewrite()
+                && needed_bytes + needed_bytes / REWRITE_PADDING_DIVISOR <= self.disk_room_bytes
+        };
+        let mut has_begun = false;
+        for host in hosts.into_iter().take_while(fits) {
+            host.protocol.begin_rewrite(before_lsn);
+            has_begun = true;
         }
-        let begins_rewrite = are_all_ready
-            && needed_bytes + needed_bytes / REWRITE_PADDING_DIVISOR <= self.disk_room_bytes;
-        if begins_rewrite {
-            self.shards.values_mut().for_each(|host| host.protocol.begin_rewrite());
-        }
-        begins_rewrite
+        has_begun
     }
 
     fn status(&self) -> Self::Status {

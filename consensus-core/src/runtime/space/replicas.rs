@@ -3,13 +3,14 @@
 //! The shards share one log, which is deleted only from its start. Checkpoints shorten it only if the
 //! leaders of all shards write one, but a leader knows only its own disk, and has no reason to write
 //! a state that has not changed. So a machine that is stalled frees its own disk: it copies the
-//! records of all replicas, and releases everything else.
+//! records of all replicas, and releases everything else. If the copies do not all fit, it proceeds in
+//! steps, because the checkpoints of some shards may have taken the room and left the rest pinned.
 //!
 //! It never does so under load. The copies would compete for room with the checkpoints in flight, and
 //! followers that lag a little would need whole snapshots.
 
 use super::IDLE_SEGMENTS_MAX;
-use crate::storage::LogUsage;
+use crate::{Lsn, storage::LogUsage};
 
 /// A complete rewrite may leave this many of the older segments.
 const REMAINING_SEGMENTS_MAX: u64 = 2;
@@ -21,6 +22,8 @@ pub(super) struct ReplicaRewrites {
     padding_bytes: u64,
     /// The log when the last rewrite began.
     usage_at_start: Option<LogUsage>,
+    /// The first record after that log.
+    pub(super) before_lsn: Option<Lsn>,
     /// The copies have taken their room, and the originals are about to be deleted.
     pub(super) is_running: bool,
 }
@@ -35,10 +38,10 @@ impl ReplicaRewrites {
             && excess_bytes > self.padding_bytes + log_usage.segment_bytes
     }
 
-    pub(super) const fn on_start(&mut self, log_usage: LogUsage, live_bytes: u64) {
+    pub(super) const fn on_start(&mut self, log_usage: LogUsage, live_bytes: u64, next_lsn: Lsn) {
         self.padding_bytes = log_usage.length().saturating_sub(live_bytes);
         self.usage_at_start = Some(log_usage);
-        self.is_running = true;
+        self.before_lsn = Some(next_lsn);
     }
 
     /// Call this at every check. `is_retry` means that the log has not changed for a while.
@@ -62,7 +65,8 @@ mod tests {
             |allocated, deleted| LogUsage { segment_bytes: 10, allocated, deleted, unused: 0 };
         let mut rewrites = ReplicaRewrites::default();
         assert!(rewrites.is_worthwhile(usage(600, 0), LIVE_BYTES));
-        rewrites.on_start(usage(600, 0), LIVE_BYTES);
+        rewrites.on_start(usage(600, 0), LIVE_BYTES, Lsn(1));
+        rewrites.is_running = true;
         // The copies before and after the deletion of their originals, and then new records.
         for (log_usage, is_running, is_worthwhile) in [
             (usage(1_000, 0), true, false),

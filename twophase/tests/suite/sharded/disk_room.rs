@@ -3,7 +3,7 @@
 use super::{ShardOptions, Shards};
 use bytes::Bytes;
 use consensus_core::{
-    Input, NodeId, Protocol as _, contract::atomic_commit, kv::encode, sharded::Request,
+    Input, Lsn, NodeId, Protocol as _, contract::atomic_commit, kv::encode, sharded::Request,
     sim::manual_cluster::Cluster,
 };
 use std::time::Duration;
@@ -30,7 +30,17 @@ fn log_bytes(cluster: &Cluster<Shards>, machine: u16) -> usize {
 
 /// Grants the room, and ends the batch. Returns whether a rewrite has begun.
 fn grant(cluster: &mut Cluster<Shards>, machine: u16, room_bytes: usize, is_due: bool) -> bool {
-    let has_begun = cluster.node(machine).protocol.grant_disk_room(room_bytes as u64, is_due);
+    let before_lsn = is_due.then(|| cluster.node(machine).last().next());
+    grant_before(cluster, machine, room_bytes, before_lsn)
+}
+
+fn grant_before(
+    cluster: &mut Cluster<Shards>,
+    machine: u16,
+    room_bytes: usize,
+    before_lsn: Option<Lsn>,
+) -> bool {
+    let has_begun = cluster.node(machine).protocol.grant_disk_room(room_bytes as u64, before_lsn);
     let durable_lsn = cluster.node(machine).last();
     cluster.input(machine, Input::Durable(durable_lsn));
     has_begun
@@ -53,12 +63,12 @@ fn cluster_with_pinned_logs(before_checkpoints: impl Fn(&mut Cluster<Shards>)) -
 }
 
 #[test]
-fn a_machine_rewrites_its_replicas_only_if_all_of_them_fit() {
+fn a_machine_rewrites_its_replicas_only_if_they_fit() {
     let mut cluster = cluster_with_pinned_logs(|_| {});
     for machine in 1..=3 {
         let bytes_before = log_bytes(&cluster, machine);
         assert!(bytes_before > STATE_BYTES + 2 * SHARD_BYTES);
-        assert!(!grant(&mut cluster, machine, STATE_BYTES - 1, true));
+        assert!(!grant(&mut cluster, machine, SHARD_BYTES - 1, true));
         assert_eq!(log_bytes(&cluster, machine), bytes_before);
         // The second rewrite finds no entries after the snapshots of the first.
         for _ in 0..2 {
@@ -73,6 +83,22 @@ fn a_machine_rewrites_its_replicas_only_if_all_of_them_fit() {
     for (_, machine) in cluster.nodes() {
         assert!(machine.protocol.status().iter().all(|shard| shard.records > 0));
     }
+}
+
+#[test]
+fn a_machine_with_room_for_one_replica_rewrites_all_in_steps() {
+    let mut cluster = cluster_with_pinned_logs(|_| {});
+    let (last_lsn, room_bytes) = (cluster.node(1).last(), SHARD_BYTES * 4 / 3);
+    let mut step_count = 0;
+    let mut free_bytes = room_bytes;
+    let volume_bytes = log_bytes(&cluster, 1) + free_bytes;
+    while grant_before(&mut cluster, 1, free_bytes, Some(last_lsn.next())) {
+        step_count += 1;
+        free_bytes = volume_bytes - log_bytes(&cluster, 1);
+    }
+    assert_eq!(step_count, 2);
+    assert!(cluster[1].disk.keys().next() > Some(&last_lsn));
+    assert!(log_bytes(&cluster, 1) < STATE_BYTES + 10_000);
 }
 
 #[test]
