@@ -6,7 +6,7 @@ use bytes::Bytes;
 use consensus_core::{
     Decoder, Field, Index, NodeId, Token,
     contract::replicated_log::Manifest,
-    node::{LogEvent, MemoryStore, Node},
+    node::{DropReason, LogEvent, MemoryStore, Node},
 };
 use rand::{RngExt as _, SeedableRng as _};
 use rand_pcg::Pcg64;
@@ -213,12 +213,14 @@ fn a_snapshot_arrives_although_its_chunks_delay_heartbeats<P: Log>() {
     network.catch_up(id);
 }
 
-fn a_snapshot_in_one_message_may_outlast_the_election_timeout<P: Log>() {
-    let (mut network, id) = Network::<P>::with_lagging_follower(100, 8_000_000);
+fn a_peer_that_cannot_pull_snapshots_is_refused<P: Log>() {
+    let mut network = Network::<P>::new(P::Options::default(), 100, 0);
     network.hides_chunk_support = true;
-    network.run_until_half_is_sent();
-    assert!(network.in_flight.values().any(|(.., bytes)| bytes.len() > 8_000_000));
-    network.catch_up(id);
+    network.run(3 * SECOND);
+    for replica in network.replicas.values() {
+        let (.., reason) = replica.node.dropped_messages().next().unwrap();
+        assert_eq!(*reason, DropReason::SenderTooOld);
+    }
 }
 
 fn a_transfer_resumes_after_a_broken_connection<P: Log>() {
@@ -325,7 +327,7 @@ fn an_invalid_offer_is_counted_and_dropped<P: Log>() {
 
 for_both_logs!(
     an_invalid_offer_is_counted_and_dropped,
-    a_snapshot_in_one_message_may_outlast_the_election_timeout,
+    a_peer_that_cannot_pull_snapshots_is_refused,
     a_snapshot_arrives_at_the_speed_of_the_link,
     a_snapshot_arrives_although_its_chunks_delay_heartbeats,
     a_transfer_resumes_after_a_broken_connection,

@@ -135,4 +135,9 @@ pub enum DropReason {
         "the nodes were created from different states: pass the same index and bytes to `create_from` on all members"
     )]
     OtherInitialState,
+    /// The sender runs Raft or Multi-Paxos of a release before 0.1.4.
+    #[error(
+        "the sender runs a release before 0.1.4: upgrade through each release, or stop all nodes and upgrade them together"
+    )]
+    SenderTooOld,
 }

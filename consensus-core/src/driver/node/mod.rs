@@ -16,8 +16,7 @@
 //!
 //! A leader retains up to `keep_bytes` (64 MiB) of log for a lagging peer. A peer that is further
 //! behind pulls the snapshot in messages of 16 KiB, which leave room for heartbeats on the same
-//! connection. A transfer resumes after a lost message or connection. To or from release 0.1.3, a
-//! snapshot is one message of at most 256 MiB.
+//! connection. A transfer resumes after a lost message or connection.
 //!
 //! # Resources of 2PC and 3PC
 //!

@@ -26,8 +26,8 @@ const CLUSTER_HEADER_VERSION: u8 = 2;
 /// The body is a message of the protocol. The other kinds transfer snapshots, or watch links.
 pub(super) const KIND_PROTOCOL: u8 = 1;
 
-/// Listed among the settings by a node that pulls snapshots in chunks. Release 0.1.3 ignores
-/// unknown settings, but would reject another header version.
+/// Listed among the settings by a node that pulls snapshots in chunks, as every log does since
+/// release 0.1.4.
 const PULLS_SNAPSHOTS: &str = "pull";
 
 /// Listed by a node that knows the messages of `links.rs`. Release 0.1.4 would count them as malformed.
@@ -49,8 +49,6 @@ struct Peer {
     replaced_at: Lsn,
     /// The block that records the peer's initial disk, if it was written since the start.
     bootstrap_block: u64,
-    /// `None` until a header was accepted.
-    pulls_snapshots: Option<bool>,
     watches_links: bool,
 }
 
@@ -141,8 +139,8 @@ impl Peers {
         self.peer(id)?.admitted_disk
     }
 
-    pub(super) fn pulls_snapshots(&self, id: NodeId) -> Option<bool> {
-        self.peer(id)?.pulls_snapshots
+    pub(super) fn has_heard_from(&self, id: NodeId) -> bool {
+        self.peer(id).is_some_and(|peer| peer.claim.is_some())
     }
 
     pub(super) fn reads_link_messages(&self, id: NodeId) -> bool {
@@ -269,7 +267,10 @@ impl Peers {
             return Err(DropReason::Misrouted);
         }
         let sender_settings = BTreeMap::from_iter(sender_settings);
-        for (name, value) in self.settings.iter().filter(|(name, _)| name != PULLS_SNAPSHOTS) {
+        for (name, value) in &self.settings {
+            if name == PULLS_SNAPSHOTS && !sender_settings.contains_key(name) {
+                return Err(DropReason::SenderTooOld);
+            }
             if let Some((name, _)) = conflicting_setting(name, value, &sender_settings) {
                 return Err(DropReason::SettingDiffers(name.into()));
             }
@@ -290,7 +291,6 @@ impl Peers {
             peer.claim = Some(claim.clone());
         }
         peer.set_admitted_disk(Some(sender_disk), self.held_lsn);
-        peer.pulls_snapshots = Some(sender_settings.contains_key(PULLS_SNAPSHOTS));
         peer.watches_links = sender_settings.contains_key(WATCHES_LINKS);
         // Checked last, or two nodes that each know the other's old disk would never recover.
         if receiver_disk.is_some_and(|disk| disk != self.disk.id()) {

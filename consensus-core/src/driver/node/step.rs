@@ -209,7 +209,6 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             QueuedInput::TransferLeadership(token, to) => self.begin_handover(token, to),
             QueuedInput::ChangeMembers(token, changes) => self.begin_member_change(token, changes),
             QueuedInput::Unreachable(peer) => {
-                self.log.transfers.on_unreachable(peer);
                 self.peers.links.on_unreachable(peer);
                 self.handle(Input::Unreachable(peer));
             }

@@ -23,16 +23,9 @@ use core::{mem, time::Duration};
 const REPLACE_AFTER: Duration = Duration::from_secs(1);
 /// After this much silence, either side frees the memory of a transfer.
 const ABANDON_AFTER: Duration = Duration::from_secs(30);
-/// The largest state that release 0.1.3 supports.
-const WHOLE_BYTES_MAX: usize = 256 << 20;
 
 /// `requested_at` is a time in nanoseconds on the receiver's clock, which the sender echoes.
 enum TransferMessage {
-    /// The only kind that release 0.1.3 knows.
-    Whole {
-        manifest: Box<Manifest>,
-        state: Bytes,
-    },
     Offer {
         manifest: Box<Manifest>,
     },
@@ -50,10 +43,9 @@ enum TransferMessage {
     },
 }
 
-// Kind 1 is `KIND_PROTOCOL`.
+// Kind 1 is `KIND_PROTOCOL`. Kind 2 was a whole snapshot, for peers of release 0.1.3.
 crate::codec! {
     TransferMessage version 2 {
-        2 since 1 Log => Whole { manifest, state },
         3 since 2 Control => Offer { manifest },
         4 since 2 Control => Request { id, requested_at, received_bytes, chunks },
         5 since 2 Log => Response { id, requested_at, chunk },
@@ -75,8 +67,6 @@ pub(super) struct Transfers {
     outbox: Vec<(NodeId, TransferMessage)>,
     uploads: BTreeMap<NodeId, Upload>,
     download: Option<Box<Download>>,
-    /// The last snapshot sent to each peer of 0.1.3, and until when it counts as in flight.
-    sent_whole: BTreeMap<NodeId, (SnapshotId, Time)>,
 }
 
 impl Transfers {
@@ -95,19 +85,6 @@ impl Transfers {
         let download = self.download.as_ref()?;
         download.state.is_none().then_some(download.probe_at)
     }
-
-    pub(super) fn on_unreachable(&mut self, peer: NodeId) {
-        self.sent_whole.remove(&peer);
-    }
-
-    /// A peer of 0.1.3 reports no progress, so a copy counts as in flight at 1 MB per second.
-    fn send_whole(&mut self, peer: NodeId, manifest: Box<Manifest>, state: Bytes, now: Time) {
-        let is_in_flight = |(id, until): &(SnapshotId, Time)| *id == manifest.id && now < *until;
-        if state.len() <= WHOLE_BYTES_MAX && !self.sent_whole.get(&peer).is_some_and(is_in_flight) {
-            self.sent_whole.insert(peer, (manifest.id, now + Duration::from_micros(manifest.size)));
-            self.outbox.push((peer, TransferMessage::Whole { manifest, state }));
-        }
-    }
 }
 
 impl<P: NodeProtocol, S: Store> Node<P, S> {
@@ -118,10 +95,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         body: Bytes,
     ) -> Result<(), DecodeError> {
         match TransferMessage::decode(body)? {
-            TransferMessage::Whole { manifest, state } => {
-                self.on_offer(peer, manifest, Some(state))
-            }
-            TransferMessage::Offer { manifest } => self.on_offer(peer, manifest, None),
+            TransferMessage::Offer { manifest } => self.on_offer(peer, manifest),
             TransferMessage::Request { id, requested_at, received_bytes, chunks } => {
                 self.on_chunk_request(peer, id, requested_at, received_bytes, &chunks)
             }
@@ -136,17 +110,11 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         self.log.last_delivered.max(self.log.snapshots.newest_index())
     }
 
-    fn on_offer(
-        &mut self,
-        peer: NodeId,
-        manifest: Box<Manifest>,
-        state: Option<Bytes>,
-    ) -> Result<(), DecodeError> {
+    fn on_offer(&mut self, peer: NodeId, manifest: Box<Manifest>) -> Result<(), DecodeError> {
         if index_of(manifest.id) != manifest.index
             || manifest.index.0 > u64::MAX / 2
             || !manifest.members.is_sound()
             || manifest.coming.iter().any(|(_, members)| !members.is_sound())
-            || state.as_ref().is_some_and(|state| state.len() as u64 != manifest.size)
         {
             return Err(DecodeError::OutOfRange { what: "snapshot manifest" });
         }
@@ -163,12 +131,10 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             }
         };
         if manifest.index > self.covered_index()
-            && (state.is_some()
-                || self.log.transfers.download.as_deref().is_none_or(should_replace))
+            && self.log.transfers.download.as_deref().is_none_or(should_replace)
         {
             let save_id = self.journal.new_save_id();
-            let mut download = Download::new(peer, disk, manifest, save_id, self.now);
-            download.state = state.or(download.state);
+            let download = Download::new(peer, disk, manifest, save_id, self.now);
             self.log.transfers.download = Some(Box::new(download));
         }
         Ok(())
@@ -311,19 +277,13 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         let resumed = previous.filter(|upload| upload.id == id && upload.has_begun);
         let has_begun = resumed.is_some();
         let state = resumed.map(|upload| upload.state).or_else(|| self.log.snapshots.state(id));
-        match (state, self.peers.pulls_snapshots(peer)) {
-            (Some(state), Some(true)) => {
-                transfers
-                    .uploads
-                    .insert(peer, Upload { id, state, last_used: self.now, has_begun });
-                transfers.outbox.push((peer, TransferMessage::Offer { manifest }));
-            }
-            (Some(state), Some(false)) => transfers.send_whole(peer, manifest, state, self.now),
+        if let Some(state) = state.filter(|_| self.peers.has_heard_from(peer)) {
+            transfers.uploads.insert(peer, Upload { id, state, last_used: self.now, has_begun });
+            transfers.outbox.push((peer, TransferMessage::Offer { manifest }));
+        } else {
             // The protocol tries again later, with its newest snapshot.
-            (None, _) | (_, None) => {
-                let failure = P::Event::log_request(Request::SnapshotFailed { peer, id });
-                self.queued_inputs.extend(failure.map(QueuedInput::Request));
-            }
+            let failure = P::Event::log_request(Request::SnapshotFailed { peer, id });
+            self.queued_inputs.extend(failure.map(QueuedInput::Request));
         }
     }
 }
