@@ -1,7 +1,7 @@
 //! A misbehaving client that writes raw bytes over quinn. Authentication tests use it, as do the
 //! faults `badcert`, `garbage` and `slowloris` of real clusters. Requires the feature `hostile`.
 
-use crate::Identity;
+use crate::{Identity, transport::config::PEER_VERSION_MIN};
 use consensus_core::{ClusterId, NodeId};
 use quinn::{Connection, Endpoint, RecvStream, SendStream, crypto::rustls::QuicClientConfig};
 use rustls::{
@@ -85,7 +85,7 @@ impl Hello {
             node,
             disk: node.into(),
             boot,
-            versions: (1, 1),
+            versions: (1, if node == 0 { 1 } else { PEER_VERSION_MIN }),
             frame_bytes_max: 1 << 20,
         }
     }
@@ -101,6 +101,15 @@ impl Hello {
         bytes.extend([self.versions.0, self.versions.1]);
         bytes.extend(self.frame_bytes_max.to_le_bytes());
         frame(&bytes)
+    }
+
+    /// The hello and, from a node, the frames that its peer waits for: a lineage of the kind
+    /// `NoDisk`, and the verdict `Accepted`.
+    pub(crate) fn opening_frames(&self) -> Vec<u8> {
+        if self.node == 0 {
+            return self.frame();
+        }
+        [self.frame(), frame(&[1]), frame(&[1])].concat()
     }
 }
 
@@ -195,12 +204,12 @@ impl Raw {
         Ok((send, recv))
     }
 
-    /// Sends a hello and waits for the node's.
+    /// Sends a hello and waits for the node's. As a peer, it also accepts the node's lineage.
     ///
     /// # Errors
     /// If no hello arrives.
     pub async fn settle(&self, hello: &Hello) -> Result<(SendStream, RecvStream), HostileError> {
-        let (send, mut recv) = self.begin(&hello.frame()).await?;
+        let (send, mut recv) = self.begin(&hello.opening_frames()).await?;
         let mut reply = vec![0; hello.frame().len()];
         recv.read_exact(&mut reply).await?;
         if reply[4..12] != hello.magic {

@@ -36,7 +36,7 @@ use core::time::Duration;
 /// | Multi-Paxos replica | a fetch of no slots | that fetch is answered before the earlier one; by a 0.1.4 leader, after 190 rounds |
 /// | Multi-Paxos acceptor | an empty page of its promise | the candidate sees a gap and fetches it |
 /// | 2PC coordinator | the `Prepare` without its work | the participant responds that it lacks the work |
-/// | node that calls a shard | one probe per shard | the shard's response does not list the request as pending; always if a 0.1.3 node leads the shard |
+/// | node that calls a shard | one probe per shard | the shard's response does not list the request as pending |
 /// | 3PC coordinator | the abort | never |
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Timeouts {

@@ -102,10 +102,6 @@ pub(crate) fn client_config(
     config.enable_early_data = false;
     config.resumption = Resumption::disabled();
     config.alpn_protocols = vec![alpn.to_vec()];
-    if alpn == PROBE_ALPN {
-        // Release 0.1.1 would abort the handshake before it has seen the certificate.
-        config.alpn_protocols.push(CLIENT_ALPN.to_vec());
-    }
     QuicClientConfig::try_from(config).map_err(tls_error)
 }
 

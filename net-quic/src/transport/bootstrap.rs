@@ -4,8 +4,7 @@
 //! disk it has on record for that peer.
 
 use super::{
-    bulk::{self, BulkError, TransferMessage},
-    cluster_settings::exchange::SETTINGS_SINCE,
+    bulk::{self, TransferMessage},
     growth::{GrowthTracker, NotServingReason},
     shared::Shared,
 };
@@ -18,9 +17,6 @@ use std::{
     },
 };
 use tokio::sync::{Notify, watch};
-
-/// The wire version that introduced the settings exchange also introduced the disk query.
-const DISK_QUERY_SINCE: u8 = SETTINGS_SINCE;
 
 /// Returns the disk with which a node bootstrapped a group of a host.
 type GroupDiskLookup = Box<dyn Fn(GroupId, NodeId) -> Option<DiskId> + Send + Sync>;
@@ -198,15 +194,6 @@ impl DiskQuery {
         let deadline = shared.limits.frame_deadline;
         drop(shared);
         let connection = peer.connection()?;
-        if peer.version.load(SeqCst) < DISK_QUERY_SINCE {
-            // An older release cannot be asked for its record. But it closes the connection of a
-            // disk that it rejects before it reads any stream, so a reply to any question shows
-            // that it has accepted this disk.
-            let reply =
-                bulk::query(&connection, &TransferMessage::AskLimit { group }, deadline).await;
-            let has_replied = matches!(reply, Ok(_) | Err(BulkError::Refused(_)));
-            return has_replied.then_some(Confirmation::FirstDisk);
-        }
         let reply = bulk::query(&connection, &TransferMessage::AskDisk { group }, deadline).await;
         let Ok(TransferMessage::Disk {
             first: first_disk,

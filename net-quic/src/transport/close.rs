@@ -7,7 +7,3 @@ pub(crate) const CLOSED: VarInt = VarInt::from_u32(0);
 
 /// The reason sent when a node is dropped without a shutdown, perhaps after a failure.
 pub(crate) const DROPPED_REASON: &[u8] = b"ended";
-
-/// The code that tells a node of wire version 6 that it runs on a copy of its data directory. The
-/// reason is the evidence. Far above the codes that are derived from counters.
-pub(crate) const OLD_COPY: VarInt = VarInt::from_u32(0x1000);

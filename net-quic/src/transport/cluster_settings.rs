@@ -6,9 +6,9 @@
 //! for that group, or for all groups if the setting is the node's. A node that differs from the
 //! majority therefore reaches no quorum. The connection stays open, because other groups may agree.
 //!
-//! A name that only one side announces is unknown, and blocks nothing. Releases before 0.1.2
-//! announce nothing. A node that is restarted with the right value takes part again, unless it has
-//! written records with another value of a permanent setting: see `node::permanent`.
+//! A name that only one side announces is unknown, and blocks nothing. A node that is restarted
+//! with the right value takes part again, unless it has written records with another value of a
+//! permanent setting: see `node::permanent`.
 
 pub(crate) mod exchange;
 #[cfg(test)]
@@ -80,8 +80,6 @@ struct RemoteSettings {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ExchangeProgress {
-    /// The peer's release announces no settings.
-    Unsupported,
     Incomplete,
     /// The peer has announced everything that it had when it connected.
     Complete,
@@ -135,11 +133,9 @@ impl State {
     /// Compares and announces a local scope that has changed.
     fn on_local_change(&mut self, scope: Scope) {
         for remote in self.remotes.values_mut() {
-            if remote.progress != ExchangeProgress::Unsupported {
-                remote.compare(scope, self.local.get(&scope));
-                remote.unsent_scopes.insert(scope);
-                remote.wake_sender.notify_one();
-            }
+            remote.compare(scope, self.local.get(&scope));
+            remote.unsent_scopes.insert(scope);
+            remote.wake_sender.notify_one();
         }
     }
 }
@@ -192,27 +188,18 @@ impl ClusterSettings {
         values.flat_map(|values| SettingValues::clone(values)).collect()
     }
 
-    /// Registers a connection. `announces_settings`: the peer's release exchanges settings.
-    fn connect(
-        &self,
-        node: NodeId,
-        announces_settings: bool,
-        wake_sender: Arc<Notify>,
-    ) -> ConnectionId {
+    /// Registers a connection.
+    fn connect(&self, node: NodeId, wake_sender: Arc<Notify>) -> ConnectionId {
         self.update(|state| {
             state.last_connection_id += 1;
             let id = ConnectionId(state.last_connection_id);
-            let (progress, unsent_scopes) = match announces_settings {
-                true => (ExchangeProgress::Incomplete, state.local.keys().copied().collect()),
-                false => (ExchangeProgress::Unsupported, BTreeSet::new()),
-            };
             let remote = RemoteSettings {
                 node,
-                progress,
+                progress: ExchangeProgress::Incomplete,
                 announced_settings: BTreeMap::new(),
                 differences: BTreeMap::new(),
                 logged_differences: BTreeSet::new(),
-                unsent_scopes,
+                unsent_scopes: state.local.keys().copied().collect(),
                 wake_sender,
             };
             state.remotes.insert(id, remote);
@@ -272,7 +259,6 @@ impl ClusterSettings {
             return Verdict::Unannounced;
         };
         match remote.progress {
-            ExchangeProgress::Unsupported => Verdict::Deliver,
             ExchangeProgress::Incomplete => Verdict::Incomplete,
             ExchangeProgress::Complete if remote.difference(scope).is_some() => Verdict::Differs,
             ExchangeProgress::Complete if remote.announced_settings.contains_key(&scope) => {

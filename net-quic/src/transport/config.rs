@@ -16,7 +16,12 @@ use std::{collections::BTreeMap, net::SocketAddr, ops::RangeInclusive, time::Dur
 /// - 7: nodes exchange their verdicts on those directories, so that a minority stops no majority.
 /// - 8: nodes find out whether they have written with different copies of a third node's directory.
 ///   Clients tell nodes the deadline of each call.
+///
+/// Clients may use any of them. Two nodes need at least version 7.
 pub const WIRE_VERSIONS: RangeInclusive<u8> = 1..=8;
+
+/// The oldest wire version between two nodes: that of release 0.1.4.
+pub(crate) const PEER_VERSION_MIN: u8 = 7;
 
 /// Configuration of a node's endpoint.
 #[derive(Debug)]

@@ -64,7 +64,6 @@ pub(crate) async fn run(
                 is_dialer,
             )
             .await;
-            lineage::check_close_reason(shared, &connection, node);
             if peer.detach_connection(&connection, queue_epochs) {
                 match graceful_close_reason(&connection) {
                     Some(reason) => {
@@ -86,7 +85,6 @@ pub(crate) async fn run(
             }
         }
         Err(close_reason) => {
-            lineage::check_close_reason(shared, &connection, node);
             // A peer closes a connection whose hello is out of date, and dials again.
             if graceful_close_reason(&connection).is_none()
                 || close_reason.counter != Counter::PeersLost
@@ -145,9 +143,7 @@ async fn attach(
             ConnectionRejected::StaleBoot
             | ConnectionRejected::Superseded
             | ConnectionRejected::OldCopy { .. } => Counter::StaleBoot,
-            ConnectionRejected::Rejected(_) | ConnectionRejected::UnknownJoined => {
-                Counter::OtherDisk
-            }
+            ConnectionRejected::Rejected(_) => Counter::OtherDisk,
             ConnectionRejected::Duplicate => Counter::Duplicate,
         };
         CloseReason::new(counter, rejection.to_string())
@@ -206,7 +202,7 @@ async fn serve(
             Ok(())
         });
     }
-    let exchange = Exchange::new(&shared.cluster_settings, peer.node, established.version);
+    let exchange = Exchange::new(&shared.cluster_settings, peer.node);
     let source = MessageSource {
         incarnation: incarnation_of(&established.hello),
         connection: exchange.connection,
@@ -224,7 +220,7 @@ async fn serve(
             close_reason = &mut exchange_task => return close_reason,
             stream = connection.accept_uni() => match stream {
                 Ok(stream) => {
-                    // In every wire version, a peer opens streams only if it accepts this lineage.
+                    // A peer opens streams only if it accepts this lineage.
                     shared.witness.record_acceptance(peer.node);
                     let (shared, peer) = (Arc::clone(shared), Arc::clone(peer));
                     let (opened_classes, peer_process) = (Arc::clone(&opened_classes), Arc::clone(&peer_process));

@@ -1,7 +1,7 @@
 //! The handshake after TLS: checks the certificate and the hello, and agrees on a version.
 
 use crate::pki::identity::{Name, Role};
-use crate::transport::config::Limits;
+use crate::transport::config::{Limits, PEER_VERSION_MIN};
 use crate::transport::frame::{FrameError, FrameReader};
 use crate::transport::hello::{ClaimDetails, ClaimKind, Hello, newest_common_version};
 use crate::transport::stats::{Counter, Stats};
@@ -119,7 +119,7 @@ fn check_hello(
             format!("a certificate of {} claims to be node {}", certificate_info.role, hello.node);
         return Err(CloseReason::new(Counter::IdentityMismatch, reason));
     }
-    newest_common_version(&own_hello.versions, &hello.versions).ok_or_else(|| {
+    let version = newest_common_version(&own_hello.versions, &hello.versions).ok_or_else(|| {
         let (peer_versions, own_versions) = (&hello.versions, &own_hello.versions);
         let reason = format!(
             "it speaks wire versions {} to {}, this node {} to {}: upgrade the older one",
@@ -129,7 +129,17 @@ fn check_hello(
             own_versions.end()
         );
         CloseReason::new(Counter::UnknownVersion, reason)
-    })
+    })?;
+    let is_between_nodes = hello.node != NodeId(0) && own_hello.node != NodeId(0);
+    if is_between_nodes && version < PEER_VERSION_MIN {
+        let older_node = if *hello.versions.end() == version { hello.node } else { own_hello.node };
+        let reason = format!(
+            "node {older_node} speaks wire version {version}, of a release before 0.1.4: upgrade \
+             through each release, or stop all nodes and upgrade them together"
+        );
+        return Err(CloseReason::new(Counter::UnknownVersion, reason));
+    }
+    Ok(version)
 }
 
 async fn write_hello(send_stream: &mut SendStream, own_hello: &Hello) -> Result<(), CloseReason> {

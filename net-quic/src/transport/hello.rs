@@ -30,7 +30,7 @@ pub(crate) struct Hello {
     pub(crate) details: Option<ClaimDetails>,
 }
 
-/// The part of a [`Claim`] that releases before 0.1.2 neither send nor read.
+/// The part of a [`Claim`] that does not fit the hello.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct ClaimDetails {
     /// [`Standing::Joining`]. Without it, a blank disk looks like that of an initial member.
@@ -73,8 +73,6 @@ const JOINED_FLAG: u8 = 1 << 7;
 const READMITTED_FLAGS: u8 = JOINED_FLAG | 1 << 6;
 /// A frame with [`ClaimDetails`] follows.
 const DETAILS_FLAG: u8 = 1 << 5;
-/// The wire version that introduced [`DETAILS_FLAG`].
-const DETAILS_SINCE: u8 = 5;
 
 /// The kind of claim that a hello makes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -87,14 +85,13 @@ pub(crate) enum ClaimKind {
 }
 
 impl Hello {
-    /// The same hello with `claim`, as far as its newest wire version can express that.
+    /// The same hello with `claim`.
     pub(crate) fn with_claim(self, claim: &Claim) -> Self {
         let details = ClaimDetails {
             is_joining: claim.standing == Standing::Joining,
             logs: claim.logs.clone(),
         };
-        let has_details =
-            details != ClaimDetails::default() && *self.versions.end() >= DETAILS_SINCE;
+        let has_details = details != ClaimDetails::default();
         Self {
             joined: matches!(claim.standing, Standing::Added(_)),
             listed_at: Some(claim.standing.listed_at()).filter(|index| *index > Index::ZERO),
@@ -175,12 +172,6 @@ impl Hello {
         })
     }
 
-    /// Whether the sender's release can set `joined`. Release 0.1.0, with only wire version 1,
-    /// cannot.
-    pub(crate) const fn supports_joined_flag(&self) -> bool {
-        *self.versions.end() > 1
-    }
-
     /// The encoded length.
     pub(crate) const BYTES: u32 = HELLO_BYTES as u32;
 }
@@ -226,8 +217,7 @@ mod tests {
             for logs in [vec![], vec![(1, Index(7)), (64, Index(u64::MAX))]] {
                 let mut claim = Claim::new(disk, standing);
                 claim.logs = logs;
-                let versions = 1..=DETAILS_SINCE;
-                let sent_hello = Hello { versions, ..hello() }.with_claim(&claim);
+                let sent_hello = hello().with_claim(&claim);
                 let mut decoded_hello =
                     Hello::decode(&Bytes::copy_from_slice(&sent_hello.encode())).unwrap();
                 decoded_hello.listed_at = decoded_hello.listed_at.and(sent_hello.listed_at);
@@ -236,7 +226,7 @@ mod tests {
                 decoded_hello.details = frame.map(|frame| ClaimDetails::decode(&frame).unwrap());
                 assert_eq!(
                     (decoded_hello.claim(), decoded_hello.versions),
-                    (claim, 1..=DETAILS_SINCE)
+                    (claim, hello().versions)
                 );
             }
         }

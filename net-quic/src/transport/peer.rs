@@ -174,14 +174,6 @@ pub(crate) enum ConnectionRejected {
     Superseded,
     #[error(transparent)]
     Rejected(Rejection),
-    /// The peer's release cannot claim a readmission, and this node's log may not contain it yet.
-    #[error(
-        "the node bootstrapped the group with another disk, and its release cannot say whether there was a \
-         readmission: if the group has readmitted it, upgrade that node, and have another one \
-         lead until then (`members --lead`); if not, put its data directory back or, if the group is a \
-         replicated log, have it readmit the node (`--rejoin`)"
-    )]
-    UnknownJoined,
     #[error(
         "both nodes have dialed, and the connection from the lower node ID is kept: no action is \
          needed"
@@ -329,12 +321,7 @@ impl Peer {
         let mut current = state.current.iter();
         let is_disconnected = current.all(|current| current.connection.close_reason().is_some());
         let check_result = state.check_disk((self.node, &claim), policy, is_disconnected);
-        check_result.map_err(|rejection| match rejection {
-            Rejection::NotReadmitted if !hello.supports_joined_flag() => {
-                ConnectionRejected::UnknownJoined
-            }
-            rejection => ConnectionRejected::Rejected(rejection),
-        })?;
+        check_result.map_err(ConnectionRejected::Rejected)?;
         let is_same_disk = state.disk().is_none_or(|disk| disk == hello.disk);
         // Each disk counts its own starts, so boot numbers of different disks cannot be compared.
         if is_same_disk && hello.boot < state.boot {

@@ -52,8 +52,7 @@ fn verdict_from_close(close_error: &ConnectionError) -> Verdict {
         ConnectionError::ApplicationClosed(close) if close.reason == REVOKED_REASON.as_bytes() => {
             Verdict::Rejected(REVOKED_REASON.to_owned())
         }
-        // The reason is irrelevant. A node of release 0.1.1 selects the client protocol, and closes
-        // the connection because the certificate is a node's, but only after TLS has accepted it.
+        // A node closes the connection only after TLS has accepted the certificate.
         ConnectionError::ApplicationClosed(_) => Verdict::Accepted,
         ConnectionError::ConnectionClosed(close) => {
             let alert = u64::from(close.error_code).checked_sub(CRYPTO_ERROR_BASE);

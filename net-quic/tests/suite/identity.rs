@@ -196,6 +196,18 @@ async fn a_peer_without_a_version_in_common_is_rejected() {
     .await;
 }
 
+/// Release 0.1.3 has wire version 6.
+#[tokio::test]
+async fn a_peer_that_skips_a_release_is_rejected_with_the_remedy() {
+    let ca = generate_ca();
+    let mut node_1 = node(&ca, 1, 1);
+    let hello = Hello { versions: (1, 6), ..raw::hello(2, 1) };
+    let old_peer = dial_and_send(&node_1, &node_identity(&ca, 2), PEER, &hello.frame()).await;
+    let close_reason = old_peer.as_ref().unwrap().connection.closed().await.to_string();
+    assert!(close_reason.contains("upgrade through each release"), "{close_reason}");
+    assert_rejected(&ca, &mut node_1, old_peer, Counter::UnknownVersion).await;
+}
+
 /// NW-02: TLS finds no protocol in common.
 #[tokio::test]
 async fn an_unknown_protocol_is_rejected() {
@@ -363,7 +375,7 @@ async fn frames_of_an_earlier_run_are_dropped() {
 
     // The earlier incarnation cannot reconnect either.
     let late_peer = dial().await.unwrap();
-    let (_send, _recv) = late_peer.begin(&raw::hello(2, 4).frame()).await.unwrap();
+    let _streams = late_peer.settle(&raw::hello(2, 4)).await;
     late_peer.connection.closed().await;
     assert!(node_1.count(Counter::StaleBoot) >= 1);
     // Beat 3 would precede this one in the inbox.
@@ -387,7 +399,7 @@ async fn a_node_on_an_old_copy_of_its_disk_is_rejected_with_the_reason() {
     until("the newest run has ended", || node_1.endpoint.connected().is_empty()).await;
 
     let old_copy_peer = dial().await.unwrap();
-    let _streams = old_copy_peer.begin(&raw::hello(2, 4).frame()).await.unwrap();
+    let _streams = old_copy_peer.settle(&raw::hello(2, 4)).await;
     let close_reason = old_copy_peer.connection.closed().await.to_string();
     assert!(close_reason.contains("old copy of its data"), "{close_reason}");
     assert!(close_reason.contains("boot number is 4, but 5 was connected"));
@@ -406,7 +418,7 @@ async fn another_disk_under_a_known_id_is_rejected() {
     let _hello_streams = old_peer.settle(&raw::hello(2, 4)).await.unwrap();
     node_1.wait_for_connection(2).await;
     let hello = Hello { disk: 77, ..raw::hello(2, 9) };
-    let _streams = wiped_peer.begin(&hello.frame()).await.unwrap();
+    let _streams = wiped_peer.settle(&hello).await;
     wiped_peer.connection.closed().await;
     assert_eq!(node_1.count(Counter::OtherDisk), 1);
 }
@@ -431,7 +443,7 @@ async fn of_two_connections_the_one_of_the_lower_id_stays() {
 
     // In the opposite order, the new connection does not replace the established one.
     let second_peer = dial().await.unwrap();
-    let _streams = second_peer.begin(&raw::hello(2, 1).frame()).await.unwrap();
+    let _streams = second_peer.settle(&raw::hello(2, 1)).await;
     second_peer.connection.closed().await;
 
     for number in 0..100 {

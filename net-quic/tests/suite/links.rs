@@ -244,17 +244,17 @@ async fn a_newer_node_sends_an_older_one_only_messages_of_its_version() {
         settings.limits.versions = 1..=max_version;
         start(settings)
     };
-    let (mut v2_node, mut v3_node) = (start_with_version(1, 2), start_with_version(2, 3));
-    let mut v1_node = start_with_version(3, 1);
-    exchange_addresses(&[&v2_node, &v3_node, &v1_node]);
-    v2_node.wait_for_connection(2).await;
-    v2_node.wait_for_connection(3).await;
-    v2_node.send(3, Message::Novelty { number: 1 });
-    v2_node.send(3, Message::Beat { number: 2 });
-    assert_eq!(v1_node.receive().await.1, Message::Beat { number: 2 });
-    assert_eq!(v2_node.count(Counter::DroppedTooNew), 1);
-    v2_node.send(2, Message::Novelty { number: 3 });
-    assert_eq!(v3_node.receive().await.1, Message::Novelty { number: 3 });
+    let (mut v8_node, mut v9_node) = (start_with_version(1, 8), start_with_version(2, 9));
+    let mut v7_node = start_with_version(3, 7);
+    exchange_addresses(&[&v8_node, &v9_node, &v7_node]);
+    v8_node.wait_for_connection(2).await;
+    v8_node.wait_for_connection(3).await;
+    v8_node.send(3, Message::Novelty { number: 1 });
+    v8_node.send(3, Message::Beat { number: 2 });
+    assert_eq!(v7_node.receive().await.1, Message::Beat { number: 2 });
+    assert_eq!(v8_node.count(Counter::DroppedTooNew), 1);
+    v8_node.send(2, Message::Novelty { number: 3 });
+    assert_eq!(v9_node.receive().await.1, Message::Novelty { number: 3 });
 }
 
 #[tokio::test]

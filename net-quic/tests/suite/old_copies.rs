@@ -254,10 +254,10 @@ fn an_operator_can_accept_an_old_copy() {
 fn a_rolling_upgrade_raises_no_alarm() {
     in_virtual_time(async {
         let mut nodes = Nodes::new().await;
-        for max_version in [5, 6, 7, 8] {
+        for max_version in [7, NEWEST] {
             for id in 1..=3 {
                 nodes.stop(id).await;
-                // Release 0.1.2 has wire version 5, and does not write this file.
+                // A directory of release 0.1.2 lacks this file.
                 fs::remove_file(nodes.dir.data(NodeId(id)).join("lineage")).unwrap();
                 let node =
                     nodes.start_with(id, |settings| settings.limits.versions = 1..=max_version);
@@ -294,20 +294,11 @@ fn a_damaged_lineage_is_reported_and_an_older_log_beside_an_intact_one_is_an_old
 }
 
 #[test]
-fn a_downgrade_and_a_torn_write_raise_no_alarm() {
+fn a_torn_write_raises_no_alarm() {
     in_virtual_time(async {
         let mut nodes = Nodes::new().await;
         let data_dir = nodes.dir.data(NodeId(3));
         nodes.stop(3).await;
-        // Release 0.1.2 leaves the file as it is.
-        let lineage = fs::read(data_dir.join("lineage")).unwrap();
-        let downgraded_node = nodes.start_with(3, |settings| settings.limits.versions = 1..=5);
-        let downgraded_node = downgraded_node.await.unwrap();
-        nodes.running_nodes.insert(3, downgraded_node);
-        nodes.commit_command().await;
-        nodes.stop(3).await;
-        fs::write(data_dir.join("lineage"), lineage).unwrap();
-
         let last_segment = wal::inspect(&data_dir).unwrap().segments.pop().unwrap();
         let mut bytes = fs::read(&last_segment.file).unwrap();
         bytes.truncate(last_segment.used as usize);
@@ -358,9 +349,7 @@ fn a_group_that_is_removed_reclaimed_and_added_again_raises_no_alarm() {
 #[test]
 fn a_node_from_a_restore_drill_does_not_stop_the_majority() {
     // If the real node 1 has not run since the copy, the others have no evidence against the drill.
-    for (real_nodes, version) in
-        [(&[1, 2, 3][..], NEWEST), (&[2, 3], NEWEST), (&[2, 3], 7), (&[1, 2, 3], 6)]
-    {
+    for (real_nodes, version) in [(&[1, 2, 3][..], NEWEST), (&[2, 3], NEWEST), (&[2, 3], 7)] {
         in_virtual_time(async move {
             let mut nodes = Nodes::after_restore_drill().await;
             nodes.start_all(real_nodes, false, version).await;
@@ -370,7 +359,7 @@ fn a_node_from_a_restore_drill_does_not_stop_the_majority() {
             // Node 2 meets the stale node before it meets node 3.
             nodes.start_all(&[2], false, version).await;
             let reason = nodes.running_nodes[&2].readiness().unwrap_err().to_string();
-            assert!(version < 7 || reason.contains("for an old copy"), "{reason}");
+            assert!(reason.contains("for an old copy"), "{reason}");
             nodes.start_all(&[3], false, version).await;
             let stale_node = nodes.running_nodes.remove(&1).unwrap();
             nodes.commit_command().await;
@@ -402,15 +391,15 @@ fn deleting_the_marker_clears_a_wrong_verdict_but_not_a_right_one() {
 
 #[test]
 fn an_accused_copy_forms_no_quorum_with_a_node_that_missed_the_fork() {
-    // After a drill the accusation is mutual. Release 0.1.3 has wire version 6.
-    for (drill_count, version) in [(0, 6), (2, 7), (2, NEWEST)] {
+    // After a drill the accusation is mutual.
+    for version in [7, NEWEST] {
         in_virtual_time(async move {
             let mut nodes = Nodes::new().await;
             nodes.stop_all().await;
             for id in [1, 2] {
                 copy_directory(&nodes.dir.data(NodeId(id)), &nodes.drill_dir(id));
             }
-            for _ in 0..drill_count {
+            for _ in 0..2 {
                 nodes.start_all(&[1, 2], true, version).await;
                 nodes.stop_all().await;
             }
@@ -424,7 +413,7 @@ fn an_accused_copy_forms_no_quorum_with_a_node_that_missed_the_fork() {
             let reason = nodes.running_nodes[&1].readiness().unwrap_err();
             assert!(reason.contains("for an old copy"), "{reason}");
             let reason = nodes.running_nodes[&3].readiness().unwrap_err();
-            assert!(version < 7 || reason.contains("node 1 withholds its votes"), "{reason}");
+            assert!(reason.contains("node 1 withholds its votes"), "{reason}");
 
             // Node 3 has recorded nothing of the copy, so it accepts the original.
             nodes.stop(1).await;

@@ -1,7 +1,7 @@
 //! Rolling upgrade: nodes of an earlier release are replaced one at a time while clients write.
 //!
 //! Needs a binary of an earlier release. The variable `RELEASED_XTASK` has its path, or `build`
-//! to build the last release from this repository's history, or `build-0.1.0` and so on.
+//! to build the last release from this repository's history. Only the last test needs `build-0.1.0`.
 //! Without the variable the tests print that and pass.
 
 mod commit;
@@ -37,9 +37,6 @@ use std::{
 
 /// The commits of the releases.
 const RELEASE_0_1_0: &str = "af6d793";
-const RELEASE_0_1_1: &str = "50a78a12";
-const RELEASE_0_1_2: &str = "dc93a47b";
-const RELEASE_0_1_3: &str = "baf1f903";
 const RELEASE_0_1_4: &str = "4e41c6bd";
 
 /// The release's binary, if there is one.
@@ -49,9 +46,6 @@ fn released_binary() -> Option<&'static Path> {
         let configured_value = env::var_os("RELEASED_XTASK")?;
         Some(match configured_value.to_str() {
             Some("build" | "build-0.1.4") => build_release(RELEASE_0_1_4),
-            Some("build-0.1.3") => build_release(RELEASE_0_1_3),
-            Some("build-0.1.2") => build_release(RELEASE_0_1_2),
-            Some("build-0.1.1") => build_release(RELEASE_0_1_1),
             Some("build-0.1.0") => build_release(RELEASE_0_1_0),
             _ => configured_value.into(),
         })
@@ -66,16 +60,6 @@ fn released_binary() -> Option<&'static Path> {
 fn is_first_release(old_binary: &Path) -> bool {
     let help = Command::new(old_binary).args(["found", "--help"]).output();
     !help.unwrap().status.success()
-}
-
-/// The release's binary, if there is one and it has groups and shards.
-fn released_binary_with_groups() -> Option<&'static Path> {
-    let old_binary = released_binary()?;
-    if is_first_release(old_binary) {
-        println!("skipped: release 0.1.0 has neither groups nor shards");
-        return None;
-    }
-    Some(old_binary)
 }
 
 /// Takes minutes the first time.
@@ -348,7 +332,7 @@ const UPGRADE_ORDER: [u16; 3] = [2, 1, 3];
 
 async fn upgrade_groups_under_load(algorithm: &str) {
     const GROUP_COUNT: u32 = 24;
-    let Some(old_binary) = released_binary_with_groups() else {
+    let Some(old_binary) = released_binary() else {
         return;
     };
     let directory = TestDir::new(&format!("upgrade-groups-{algorithm}"));
@@ -410,7 +394,7 @@ async fn hosts_of_multipaxos_groups_are_upgraded_one_at_a_time_and_no_request_fa
 /// Every transaction adds one to each account, so a lost, repeated or partial one shows in the end.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_with_shards_are_upgraded_one_at_a_time_and_no_request_fails() {
-    let Some(old_binary) = released_binary_with_groups() else {
+    let Some(old_binary) = released_binary() else {
         return;
     };
     let directory = TestDir::new("upgrade-shards");
@@ -432,7 +416,6 @@ async fn nodes_with_shards_are_upgraded_one_at_a_time_and_no_request_fails() {
     println!("shards: {write_count} transactions while every node was replaced, none failed");
 }
 
-/// The earlier release cannot be asked to confirm a disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_blank_node_bootstraps_with_nodes_of_the_earlier_release() {
     let Some(old_binary) = released_binary() else {

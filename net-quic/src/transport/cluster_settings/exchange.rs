@@ -18,9 +18,6 @@ use quinn::SendStream;
 use std::{sync::Arc, time::Duration};
 use tokio::sync::Notify;
 
-/// The first wire version in which nodes exchange settings.
-pub(crate) const SETTINGS_SINCE: u8 = 5;
-
 /// Groups with equal settings share one announcement, up to this many.
 const GROUPS_PER_FRAME: usize = 1024;
 const FRAME_BYTES_MAX: u32 = 1 << 20;
@@ -49,7 +46,6 @@ codec! {
 pub(crate) struct Exchange {
     settings: Arc<ClusterSettings>,
     pub(crate) connection: ConnectionId,
-    is_supported: bool,
     wake_sender: Arc<Notify>,
 }
 
@@ -60,13 +56,11 @@ impl Drop for Exchange {
 }
 
 impl Exchange {
-    /// `version` is the wire version of the connection to `node`.
-    pub(crate) fn new(settings: &Arc<ClusterSettings>, node: NodeId, version: u8) -> Self {
-        let (is_supported, wake_sender) = (version >= SETTINGS_SINCE, Arc::default());
+    pub(crate) fn new(settings: &Arc<ClusterSettings>, node: NodeId) -> Self {
+        let wake_sender = Arc::default();
         Self {
             settings: Arc::clone(settings),
-            connection: settings.connect(node, is_supported, Arc::clone(&wake_sender)),
-            is_supported,
+            connection: settings.connect(node, Arc::clone(&wake_sender)),
             wake_sender,
         }
     }
@@ -78,12 +72,10 @@ impl Exchange {
         mut frames: FrameReader,
         frame_deadline: Duration,
     ) -> CloseReason {
-        if self.is_supported {
-            frames.set_limits(FRAME_BYTES_MAX, frame_deadline);
-            let result = tokio::try_join!(self.send(&mut send_stream), self.receive(&mut frames));
-            if let Err(close_reason) = result {
-                return close_reason;
-            }
+        frames.set_limits(FRAME_BYTES_MAX, frame_deadline);
+        let result = tokio::try_join!(self.send(&mut send_stream), self.receive(&mut frames));
+        if let Err(close_reason) = result {
+            return close_reason;
         }
         std::future::pending().await
     }

@@ -1,5 +1,5 @@
 use super::{
-    exchange::{Announcement, Exchange, SETTINGS_SINCE},
+    exchange::{Announcement, Exchange},
     *,
 };
 use consensus_core::Wire as _;
@@ -32,8 +32,8 @@ impl Link {
     ) -> Self {
         let link = Self {
             local: Arc::clone(local),
-            sender: Exchange::new(remote, NodeId(1), SETTINGS_SINCE),
-            receiver: Exchange::new(local, NodeId(remote_node_id), SETTINGS_SINCE),
+            sender: Exchange::new(remote, NodeId(1)),
+            receiver: Exchange::new(local, NodeId(remote_node_id)),
         };
         link.flush();
         assert_eq!(link.verdict(GROUP), Verdict::Incomplete);
@@ -76,15 +76,6 @@ fn only_a_name_with_two_values_is_a_difference() {
     );
     drop(link);
     assert!(local.differences(Some(GROUP)).is_empty());
-}
-
-#[test]
-fn an_older_release_is_not_waited_for() {
-    let local = node_with_settings(&[("shards", "4")]);
-    let older_exchange = Exchange::new(&local, NodeId(2), SETTINGS_SINCE - 1);
-    assert_eq!(local.verdict(older_exchange.connection, GROUP), Verdict::Deliver);
-    local.add(GROUP, "sessions_max", "2".into());
-    assert_eq!(older_exchange.take_unsent_announcements(), []);
 }
 
 #[test]

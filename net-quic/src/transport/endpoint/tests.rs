@@ -71,7 +71,7 @@ async fn dial(
     hello: &hostile::Hello,
 ) -> (hostile::Raw, (SendStream, RecvStream)) {
     let raw_peer = dial_without_hello(endpoint, authority).await;
-    let streams = raw_peer.begin(&hello.frame()).await.unwrap();
+    let streams = raw_peer.begin(&hello.opening_frames()).await.unwrap();
     (raw_peer, streams)
 }
 
@@ -150,23 +150,6 @@ async fn reporting_a_stopped_replica_touches_no_other_group() {
     report(NodeId(2), Some(notified_group));
     assert_eq!(counts.try_recv(), Ok(1));
     assert!(counts.try_recv().is_err(), "another group was told");
-}
-
-/// The group may have readmitted the node while this one was down.
-#[tokio::test]
-async fn first_release_node_with_a_changed_disk_is_rejected_with_the_remedy() {
-    let authority = ClusterCa::generate(CLUSTER).unwrap();
-    let endpoint = bind(&authority);
-    endpoint.bootstrap().set_group_disks(Box::new(|_, _| Some(DiskId(77))));
-    for (newest_version, reason) in [(1, "upgrade that node"), (2, "has to readmit")] {
-        let hello = hostile::Hello {
-            versions: (1, newest_version),
-            ..hostile::Hello::of(CLUSTER, NODE_3.0, 1)
-        };
-        let (raw_peer, _streams) = dial(&endpoint, &authority, &hello).await;
-        let close_reason = raw_peer.connection.closed().await.to_string();
-        assert!(close_reason.contains(reason), "{close_reason}");
-    }
 }
 
 fn bind_shared(authority: &ClusterCa) -> Endpoint {
@@ -296,7 +279,7 @@ async fn a_peer_in_mid_handshake_also_learns_that_group_zero_has_added_this_host
     let (_membership_tx, membership_rx) = single_member_group(NodeId(1), DiskId(1));
     endpoint.follow_membership(membership_rx);
     until("the host knows it", || endpoint.shared.hello().joined).await;
-    let (_send, mut response) = raw_peer.begin(&hello.frame()).await.unwrap();
+    let (_send, mut response) = raw_peer.begin(&hello.opening_frames()).await.unwrap();
     let mut bytes = vec![0; hello.frame().len()];
     let is_read = response.read_exact(&mut bytes).await.is_ok();
     if !is_read || !Hello::decode(&bytes.split_off(4).into()).unwrap().joined {

@@ -2,10 +2,6 @@
 //!
 //! After the hellos, each end sends its lineage and then its [`Verdict`] on the other's. Nothing is
 //! recorded and no message is read unless both accept, and their [partners](super::partners) agree.
-//!
-//! Release 0.1.3 sends no verdict. It accuses a peer by closing the connection with [`OLD_COPY`], and
-//! stops whenever it receives that code. So only a node with a majority behind it sends the code,
-//! and a node that receives it [withholds its votes](super::standing) instead of stopping.
 
 use super::{
     Evidence, Lineage, Relation,
@@ -15,7 +11,7 @@ use super::{
 };
 use crate::transport::{
     bulk::{self, TransferMessage},
-    close::{CLOSED, OLD_COPY},
+    close::CLOSED,
     frame::PREFIX_BYTES,
     handshake::{CloseReason, EstablishedConnection},
     hello::Hello,
@@ -24,22 +20,18 @@ use crate::transport::{
     shared::Shared,
     stats::Counter,
 };
-use consensus_core::{NodeId, Wire, codec, majority, platform::NodeBug};
-use quinn::{Connection, ConnectionError};
+use consensus_core::{NodeId, Wire, codec, platform::NodeBug};
+use quinn::Connection;
 use std::{
     net::SocketAddr,
     sync::{
         Arc,
-        atomic::Ordering::{Acquire, Relaxed, Release},
+        atomic::Ordering::{Acquire, Release},
     },
     time::Duration,
 };
 use tokio::time::timeout;
 
-/// The first wire version in which nodes exchange lineages.
-const LINEAGE_SINCE: u8 = 6;
-/// The first wire version in which nodes exchange verdicts.
-const VERDICT_SINCE: u8 = 7;
 /// The first wire version in which nodes compare their partners.
 const PARTNERS_SINCE: u8 = 8;
 /// Enough for a verdict that lists every disk that a node remembers, and for its partners.
@@ -82,17 +74,7 @@ pub(crate) async fn run(
 ) -> Result<Arc<PeerProcess>, CloseReason> {
     check_not_stopped(shared)?;
     let witness = &shared.witness;
-    let has_verdicts = established.version >= VERDICT_SINCE;
     let disk = (peer.node, established.hello.disk);
-    let blocking_accuser = || witness.blocking_accuser(disk, peer_count(shared));
-    // Without verdicts, the peer would record this lineage at once, and later reject the original.
-    if !has_verdicts && let Some(accuser) = blocking_accuser() {
-        let description = describe_withholding(shared.hello.node, peer.node, accuser);
-        return Err(record_conflict(shared, peer.node, description));
-    }
-    if established.version < LINEAGE_SINCE {
-        return Ok(Arc::default());
-    }
     let deadline = shared.limits.frame_deadline;
     let own_partners = witness.partners_for(disk, established.hello.boot);
     let announcement = match witness.own_lineage() {
@@ -113,15 +95,12 @@ pub(crate) async fn run(
         Some(lineage) => judge(shared, connection, peer, &established.hello, lineage).await,
         None => Verdict::Accepted,
     };
-    let sent = match (sent, blocking_accuser()) {
+    let sent = match (sent, witness.blocking_accuser(disk, shared.peer_table.all().len())) {
         (Verdict::Accepted, Some(accuser)) => Verdict::Withheld { accuser },
         (sent, _) => sent,
     };
-    let received = if has_verdicts {
-        send_and_receive(established, &sent, deadline.saturating_add(ORIGINAL_TIMEOUT)).await?
-    } else {
-        Verdict::Accepted
-    };
+    let received =
+        send_and_receive(established, &sent, deadline.saturating_add(ORIGINAL_TIMEOUT)).await?;
     let conflict = describe_conflict(connection, shared.hello.node, peer.node, &sent, &received)
         .or_else(|| Some(describe_fork(shared.hello.node, peer.node, forked_node?)));
     let Some(description) = conflict else {
@@ -137,17 +116,9 @@ pub(crate) async fn run(
     {
         stop(shared, peer.node, evidence);
     }
-    if has_verdicts {
-        // Closing would discard a verdict that the peer has not acknowledged.
-        let _ = established.send.finish();
-        let _ = timeout(deadline, established.send.stopped()).await;
-    } else if let Verdict::Accused { evidence, witnessed_lineage, connected_peers } = &sent
-        && let Some(lineage) = &lineage
-        && may_demand_stop(shared, lineage, witnessed_lineage, connected_peers.len())
-    {
-        connection.close(OLD_COPY, evidence.as_bytes());
-    }
-    // This also discards a demand to stop from a peer whose history this node rejects.
+    // Closing would discard a verdict that the peer has not acknowledged.
+    let _ = established.send.finish();
+    let _ = timeout(deadline, established.send.stopped()).await;
     close_reason.close_connection(connection);
     Err(close_reason)
 }
@@ -258,10 +229,7 @@ async fn running_original_address(
     let earlier_connection = peer.connection_before(hello.disk, hello.boot)?;
     let address = earlier_connection.remote_address();
     // Two processes cannot share an address, so an ordinary restart does not wait.
-    if address == connection.remote_address()
-        || peer.version.load(Relaxed) < LINEAGE_SINCE
-        || NodeBug::RunningClone.is_planted()
-    {
+    if address == connection.remote_address() || NodeBug::RunningClone.is_planted() {
         return None;
     }
     let deadline = ORIGINAL_TIMEOUT + 4 * earlier_connection.rtt();
@@ -323,42 +291,6 @@ fn describe_withholding(accused: NodeId, peer: NodeId, accuser: NodeId) -> Strin
     )
 }
 
-/// The number of peers that this process has known.
-fn peer_count(shared: &Shared) -> usize {
-    shared.peer_table.all().len()
-}
-
-/// Whether to stop an accused peer of release 0.1.3, which cannot weigh the accusation itself.
-fn may_demand_stop(
-    shared: &Shared,
-    claimed: &Lineage,
-    witnessed: &Lineage,
-    connected_count: usize,
-) -> bool {
-    let peer_count = peer_count(shared);
-    // The copy's original may have been part of this node's majority, and is gone now.
-    let is_first_start = claimed.first_boot_apart_from(witnessed) == claimed.current_start.boot;
-    connected_count + 1 >= majority(peer_count + 1)
-        || (is_first_start && shared.witness.is_accepted_by_majority(peer_count))
-}
-
-/// Handles an accusation by a `peer` of release 0.1.3. Call it before closing the connection here,
-/// which overwrites the peer's reason.
-pub(crate) fn check_close_reason(shared: &Shared, connection: &Connection, peer: NodeId) {
-    if let Some(ConnectionError::ApplicationClosed(close)) = connection.close_reason()
-        && close.error_code == OLD_COPY
-        && let Some(own_lineage) = shared.witness.own_lineage()
-    {
-        let evidence = String::from_utf8_lossy(&close.reason);
-        let description = describe_accusation(peer, &evidence);
-        let warning = format!("{description}. {CONFLICT_ADVICE}");
-        shared.stats.count_and_warn(Counter::StaleBoot, peer, &warning);
-        shared.witness.set_conflict(peer, description);
-        // The fork is unknown, so no contact of an earlier start counts.
-        shared.witness.record_accusation(peer, own_lineage.current_start.boot);
-    }
-}
-
 /// Cuts this node off, and has its directory marked as a copy.
 fn stop(shared: &Shared, accuser: NodeId, evidence: &str) {
     shared.witness.set_evidence(format!("node {accuser} reports that {}", evidence.escape_debug()));
@@ -373,9 +305,7 @@ fn stop(shared: &Shared, accuser: NodeId, evidence: &str) {
 #[inline]
 pub(crate) fn announce_position(shared: &Shared, peer: &Peer, class_index: usize) {
     let position = shared.witness.position();
-    if position > peer.announced_positions[class_index].load(Acquire)
-        && peer.version.load(Relaxed) >= LINEAGE_SINCE
-    {
+    if position > peer.announced_positions[class_index].load(Acquire) {
         queue_position(shared, peer, class_index, position);
     }
 }

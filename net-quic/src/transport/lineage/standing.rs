@@ -28,12 +28,9 @@ impl Witness {
         | Verdict::Accused { witnessed_lineage, .. } = received
             && let Some(own_lineage) = self.own_lineage()
         {
-            self.record_accusation(peer, own_lineage.first_boot_apart_from(witnessed_lineage));
+            let fork_boot = own_lineage.first_boot_apart_from(witnessed_lineage);
+            self.lock_standing().fork_boots.insert(peer, fork_boot);
         }
-    }
-
-    pub(super) fn record_accusation(&self, peer: NodeId, fork_boot: Boot) {
-        self.lock_standing().fork_boots.insert(peer, fork_boot);
     }
 
     /// Records that both ends use a connection, which ends any conflict with `peer`.

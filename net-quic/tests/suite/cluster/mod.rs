@@ -36,10 +36,10 @@ pub enum Message {
 }
 
 codec! {
-    Message version 2 {
+    Message version 8 {
         1 since 1 Control => Beat { number },
         2 since 1 Log => Entry { number, payload },
-        3 since 2 Control => Novelty { number },
+        3 since 8 Control => Novelty { number },
         4 since 1 Bulk => Chunk { payload },
     }
 }

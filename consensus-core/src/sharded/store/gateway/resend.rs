@@ -141,7 +141,7 @@ impl Gateway {
         while let Some((_, sent_at)) = probes.unanswered.pop_front_if(|(id, _)| *id <= probe_id) {
             probes.round_trip = Some(now.since(sent_at));
         }
-        // A new incarnation has none of the requests, and a host of release 0.1.3 lists none.
+        // A new incarnation has none of the requests.
         let reply = body.and_then(|body| Reply::decode(body).ok());
         let working_ids = reply.map(Reply::into_working_ids).unwrap_or_default();
         let is_lost = |id| id < probe_id && working_ids.binary_search(&id).is_err();

@@ -162,8 +162,7 @@ fn a_request_is_resent_only_if_its_shard_lacks_it() {
     let resent = shard_requests(out.requests);
     assert!(matches!(resent[..], [(_, ShardRequest::Transact { sequence: Sequence(2), .. })]));
 
-    let reply_of_0_1_3 = Reply::Found { items: Vec::new(), locked: false };
-    let now = answer_probes(&mut gateway, &reply_of_0_1_3, &mut out);
+    let now = answer_probes(&mut gateway, &Reply::working(Vec::new()), &mut out);
     assert_eq!(shard_requests(out.requests).len(), 3);
 
     let target_shard = shard_of(b"key", SHARD_COUNT);
