@@ -233,6 +233,8 @@ pub use protocol::options;
 #[doc(hidden)]
 pub use protocol::queue_progress;
 pub use protocol::rest;
+#[doc(hidden)]
+pub use protocol::snapshot_offer;
 pub use protocol::timeouts::Timeouts;
 pub use protocol::unsynced::{Since, Unsynced};
 pub use types::ballot::{Ballot, Epoch};

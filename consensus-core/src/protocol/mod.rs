@@ -10,5 +10,6 @@ pub mod options;
 pub mod queue_progress;
 pub mod rest;
 pub(crate) mod round_trip;
+pub mod snapshot_offer;
 pub(crate) mod timeouts;
 pub(crate) mod unsynced;

@@ -9,42 +9,18 @@ use alloc::{boxed::Box, sync::Arc};
 use consensus_core::{
     Ballot, Effects, Index, NodeId,
     contract::replicated_log::{Event, Manifest, Membership, SnapshotId},
+    snapshot_offer::{ABANDON_AFTER_ROUNDS, RECLAIM_AFTER_ROUNDS, SnapshotOffer, limit_compaction},
 };
 
-/// Heartbeat rounds without progress after which a snapshot is requested again, if the receiver
-/// still needs it. This does not disturb a transfer that is merely stalled.
-const RETRY_AFTER_ROUNDS: u16 = 20;
-/// Rounds without progress after which a newer snapshot may replace the one in transfer. Ten
-/// minutes by default, so that a receiver resumes after a shorter outage. The log retained
-/// meanwhile is bounded in bytes.
-const ABANDON_AFTER_ROUNDS: u16 = 12_000;
-/// Rounds without progress after which the slots retained for a transfer may be reclaimed. All
-/// groups of a node share one write-ahead log, while the byte bound is per group.
-const RECLAIM_AFTER_ROUNDS: u16 = 300;
-/// A receiver makes no progress while its application restores the snapshot. Its log is therefore
-/// retained for [`RECLAIM_AFTER_ROUNDS`] more rounds for every so many bytes of the snapshot.
-const RESTORE_BYTES_PER_PERIOD: u64 = 64 << 20;
-
-/// A log of up to this many bytes is always retained for a snapshot's receiver.
-const RETAINED_BYTES_MIN: usize = 16 << 20;
-
-/// An outgoing snapshot transfer. Switching to a newer snapshot would waste the part that has
-/// already arrived.
+/// An outgoing snapshot transfer.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct SnapshotTransfer {
     pub(crate) to: NodeId,
-    manifest: Box<Manifest>,
-    /// The highest offset that has arrived.
-    received_bytes: u64,
-    /// The value of `received_bytes` at the last failure.
-    bytes_at_last_failure: u64,
-    /// The receiver's chosen index, once it has installed the snapshot. It now needs the following
-    /// slots, or it would be sent another snapshot.
-    receiver_chosen: Option<Index>,
+    offer: SnapshotOffer,
+    /// The receiver's chosen index, once it has installed the snapshot.
+    receiver_chosen: Index,
     /// The transfer has or may have failed, and restarts when the receiver next asks.
     needs_send: bool,
-    /// Heartbeat rounds without progress: in bytes before the installation, in slots after it.
-    stalled_rounds: u16,
 }
 
 impl MultiPaxos {
@@ -59,11 +35,11 @@ impl MultiPaxos {
         let base_slot = self.slots.base();
         // A snapshot is useless once the slots that follow it are trimmed.
         self.snapshot_transfers
-            .retain(|transfer| transfer.to != to || transfer.manifest.index >= base_slot);
+            .retain(|transfer| transfer.to != to || transfer.offer.manifest.index >= base_slot);
         // Nothing of a checkpoint is in flight, so the newest snapshot can take its place.
         let newest_id = self.snapshot.as_ref().map(|manifest| manifest.id);
         self.snapshot_transfers.retain(|transfer| {
-            let id = transfer.manifest.id;
+            let id = transfer.offer.manifest.id;
             transfer.to != to || !id.is_checkpoint() || Some(id) == newest_id
         });
         let existing_position =
@@ -73,47 +49,29 @@ impl MultiPaxos {
             None => {
                 self.snapshot_transfers.push(SnapshotTransfer {
                     to,
-                    manifest: self.snapshot.clone()?,
-                    received_bytes: 0,
-                    bytes_at_last_failure: 0,
-                    receiver_chosen: None,
+                    offer: SnapshotOffer::new(self.snapshot.clone()?),
+                    receiver_chosen: Index::ZERO,
                     needs_send: true,
-                    stalled_rounds: 0,
                 });
                 self.snapshot_transfers.len() - 1
             }
         };
         let transfer = &mut self.snapshot_transfers[position];
         if core::mem::take(&mut transfer.needs_send) {
-            let manifest = transfer.manifest.clone();
+            let manifest = transfer.offer.manifest.clone();
             effects.emit(Event::SendSnapshot { to, manifest });
         }
-        Some(transfer.manifest.index)
+        Some(transfer.offer.manifest.index)
     }
 
     /// Lowers `covered_index` to retain the slots that follow a snapshot in transfer, until its receiver
     /// has caught up.
     fn trim_limit_for_transfers(&self, covered_index: Index, stall_period_rounds: u16) -> Index {
-        let active_transfers = self.snapshot_transfers.iter().filter(|transfer| {
-            u64::from(transfer.stalled_rounds / stall_period_rounds)
-                <= transfer.manifest.size / RESTORE_BYTES_PER_PERIOD
+        let needs = self.snapshot_transfers.iter().filter_map(|transfer| {
+            transfer.offer.needs_log_after(transfer.receiver_chosen, stall_period_rounds)
         });
-        let retention_needs = active_transfers.map(|transfer| {
-            let receiver_index = transfer.receiver_chosen.unwrap_or(transfer.manifest.index);
-            (receiver_index, transfer.manifest.size)
-        });
-        // Retention is bounded, so that a slow receiver cannot fill the disk. Once the first slots after the
-        // snapshot are trimmed, the others are useless to the receiver.
-        let is_retained = |(receiver_index, snapshot_bytes): &(Index, u64)| {
-            let snapshot_bytes = usize::try_from(*snapshot_bytes).unwrap_or(usize::MAX);
-            let bytes_max = self.config.options.keep_bytes.saturating_mul(4);
-            *receiver_index >= self.slots.base()
-                && self.slots.bytes() <= bytes_max.max(snapshot_bytes).max(RETAINED_BYTES_MIN)
-        };
-        retention_needs
-            .filter(is_retained)
-            .map(|(receiver_index, _)| receiver_index)
-            .fold(covered_index, Index::min)
+        let log = (self.slots.base(), self.slots.bytes());
+        limit_compaction(covered_index, needs, log, self.config.options.keep_bytes)
     }
 
     /// Frees log space: trims slots that a snapshot covers and that were retained only to spare
@@ -138,7 +96,7 @@ impl MultiPaxos {
     /// Whether a snapshot is being sent to `node`.
     pub(crate) fn is_sending_to(&self, node: NodeId) -> bool {
         let mut transfers = self.snapshot_transfers.iter();
-        transfers.any(|transfer| transfer.to == node && transfer.receiver_chosen.is_none())
+        transfers.any(|transfer| transfer.to == node && !transfer.offer.is_installed)
     }
 
     /// Updates the transfers at the end of a heartbeat round, and marks stalled ones for a retry.
@@ -146,18 +104,18 @@ impl MultiPaxos {
     pub(crate) fn tick_snapshot_transfers(&mut self, round_start_chosen: Index) {
         let heartbeats = &self.heartbeats;
         self.snapshot_transfers.retain_mut(|transfer| {
-            transfer.stalled_rounds += 1;
-            transfer.needs_send |= transfer.stalled_rounds.is_multiple_of(RETRY_AFTER_ROUNDS);
-            let receiver_chosen = heartbeats.recent_chosen_index(transfer.to);
-            let receiver_chosen = receiver_chosen
-                .filter(|receiver_chosen| *receiver_chosen >= transfer.manifest.index);
-            if receiver_chosen > transfer.receiver_chosen {
-                (transfer.receiver_chosen, transfer.stalled_rounds) = (receiver_chosen, 0);
+            let offer = &mut transfer.offer;
+            transfer.needs_send |= offer.tick();
+            if let Some(reported_chosen) = heartbeats.recent_chosen_index(transfer.to)
+                && reported_chosen >= offer.manifest.index
+                && (!offer.is_installed || reported_chosen > transfer.receiver_chosen)
+            {
+                transfer.receiver_chosen = reported_chosen;
+                offer.on_log_advanced();
             }
-            transfer.stalled_rounds < ABANDON_AFTER_ROUNDS
-                && transfer
-                    .receiver_chosen
-                    .is_none_or(|receiver_chosen| receiver_chosen < round_start_chosen)
+            let has_caught_up =
+                offer.is_installed && transfer.receiver_chosen >= round_start_chosen;
+            !offer.is_abandoned() && !has_caught_up
         });
     }
 
@@ -169,24 +127,17 @@ impl MultiPaxos {
         received_bytes: u64,
     ) {
         for transfer in self.snapshot_transfers.iter_mut().filter(|s| s.to == peer) {
-            transfer.stalled_rounds = 0;
-            if transfer.manifest.id == id {
-                transfer.received_bytes = transfer.received_bytes.max(received_bytes);
-            }
+            transfer.offer.on_progress(id, received_bytes);
         }
     }
 
-    /// Abandons the snapshot if the transfer got no further than at its previous failure. The file
-    /// may be missing or corrupt here, or too large for the receiver.
     pub(crate) fn on_snapshot_failed(&mut self, peer: NodeId) {
         self.snapshot_transfers.retain_mut(|transfer| {
             if transfer.to != peer {
                 return true;
             }
             transfer.needs_send = true;
-            let previous_bytes =
-                core::mem::replace(&mut transfer.bytes_at_last_failure, transfer.received_bytes);
-            transfer.receiver_chosen.is_some() || transfer.received_bytes > previous_bytes
+            transfer.offer.survives_failure()
         });
     }
 
@@ -237,7 +188,7 @@ impl MultiPaxos {
     /// their next request would let another checkpoint replace it first.
     fn send_awaited_snapshot(&mut self, effects: &mut Effects<Self>) {
         let awaits_snapshot = |transfer: &&SnapshotTransfer| {
-            transfer.manifest.id.is_checkpoint() && transfer.receiver_chosen.is_none()
+            transfer.offer.manifest.id.is_checkpoint() && !transfer.offer.is_installed
         };
         while let Some(to) =
             self.snapshot_transfers.iter().find(awaits_snapshot).map(|transfer| transfer.to)

@@ -2,7 +2,7 @@
 
 use crate::{
     extensions::membership::MembershipHistory,
-    flow::progress::{Progress, RECLAIM_AFTER_ROUNDS, SNAPSHOT_OFFER_ROUNDS_MAX},
+    flow::progress::Progress,
     message::Message,
     node::{Raft, Role},
     record::Record,
@@ -11,10 +11,8 @@ use alloc::boxed::Box;
 use consensus_core::{
     Early, Effects, Index, NodeId,
     contract::replicated_log::{Event, Manifest, SnapshotId},
+    snapshot_offer::{ABANDON_AFTER_ROUNDS, RECLAIM_AFTER_ROUNDS, limit_compaction},
 };
-
-/// A log of up to this many bytes is always retained for a snapshot's receiver.
-const RETAINED_BYTES_MIN: usize = 16 << 20;
 
 /// Maximum number of consecutive snapshot progress reports that count as contact with the leader.
 /// They arrive about every 20 ms.
@@ -120,12 +118,11 @@ impl Raft {
                 compact_index = entries.first().previous();
             }
         }
-        self.limit_compaction_for_transfers(compact_index, SNAPSHOT_OFFER_ROUNDS_MAX)
+        self.limit_compaction_for_transfers(compact_index, ABANDON_AFTER_ROUNDS)
     }
 
     /// Lowers `covered_index` to retain the entries that follow a snapshot in transfer, until its
-    /// receiver has caught up. Otherwise a follower that is slower than the snapshot interval would
-    /// be sent snapshots forever.
+    /// receiver has caught up.
     fn limit_compaction_for_transfers(
         &self,
         covered_index: Index,
@@ -135,20 +132,9 @@ impl Raft {
             return covered_index;
         };
         let followers = leader.progress.iter();
-        let retention_requests =
-            followers.filter_map(|progress| progress.needs_log_after(max_stalled_rounds));
-        // The log that is kept for a transfer has a bound. Once entries after the snapshot are gone,
-        // the rest is of no use to its receiver.
-        let can_retain = |(retain_after_index, snapshot_bytes): &(Index, u64)| {
-            let snapshot_bytes = usize::try_from(*snapshot_bytes).unwrap_or(usize::MAX);
-            let bytes_max = self.config.keep_bytes.saturating_mul(4);
-            *retain_after_index >= self.log.base()
-                && self.log.bytes() <= bytes_max.max(snapshot_bytes).max(RETAINED_BYTES_MIN)
-        };
-        retention_requests
-            .filter(can_retain)
-            .map(|(retain_after_index, _)| retain_after_index)
-            .fold(covered_index, Index::min)
+        let needs = followers.filter_map(|progress| progress.needs_log_after(max_stalled_rounds));
+        let log = (self.log.base(), self.log.bytes());
+        limit_compaction(covered_index, needs, log, self.config.keep_bytes)
     }
 
     /// Frees log space: compacts entries that a snapshot covers and that were retained only to

@@ -4,6 +4,7 @@ use alloc::{boxed::Box, collections::VecDeque};
 use consensus_core::{
     Backoff, IgnoredInEq, Index, NodeId, Time,
     contract::replicated_log::{Manifest, SnapshotId},
+    snapshot_offer::SnapshotOffer,
 };
 
 /// Initial in-flight byte limit for a follower that lacks committed entries.
@@ -13,20 +14,6 @@ const CATCH_UP_BYTES_MIN: usize = 64 << 10;
 const CATCH_UP_BYTES_PER_HEARTBEAT_MIN: usize = 1 << 20;
 /// Maximum doublings of the in-flight limit. More would exceed any window.
 const WINDOW_DOUBLINGS_MAX: u32 = 16;
-
-/// After this many heartbeat rounds without snapshot progress, the leader probes whether the
-/// follower still needs the snapshot.
-const SNAPSHOT_PROBE_ROUNDS: u16 = 20;
-/// After this many rounds without progress, a newer snapshot may replace the offered one. That is
-/// ten minutes by default, so a receiver resumes its transfer after a shorter outage. The log
-/// retained for it meanwhile is bounded in bytes.
-pub(crate) const SNAPSHOT_OFFER_ROUNDS_MAX: u16 = 12_000;
-/// After this many rounds without progress, the log retained for a transfer is released if the disk
-/// needs space. All groups of a node share one WAL, but the byte bound is per group.
-pub(crate) const RECLAIM_AFTER_ROUNDS: u16 = 300;
-/// A receiver makes no progress while its application restores the snapshot. Its log is therefore
-/// retained for [`RECLAIM_AFTER_ROUNDS`] more rounds for every so many bytes of the snapshot.
-const RESTORE_BYTES_PER_PERIOD: u64 = 64 << 20;
 
 /// A voter has lost its entries if it rejects them in this many heartbeat rounds without
 /// acknowledging them again. A single rejection may be older than the acknowledgement.
@@ -59,23 +46,6 @@ pub(crate) enum ReplicationState {
     Replicate,
     /// The follower needs the snapshot that ends at this index. Appends are paused.
     Snapshot(Index),
-}
-
-/// The snapshot offered to a follower. The leader sticks to it, because offering a newer one would
-/// discard the part already transferred.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct SnapshotOffer {
-    manifest: Box<Manifest>,
-    /// The highest byte offset that has arrived.
-    received_bytes: u64,
-    /// The value of `received_bytes` at the last transfer failure.
-    bytes_at_last_failure: u64,
-    /// The follower has installed the snapshot and needs the log after it. If that log were
-    /// compacted, it would need yet another snapshot.
-    is_installed: bool,
-    /// Heartbeat rounds since the transfer last progressed or, once installed, since `matched` last
-    /// advanced.
-    stalled_rounds: u16,
 }
 
 /// A leader's view of one follower.
@@ -201,7 +171,7 @@ impl Progress {
             if let Some(snapshot_offer) = &mut self.snapshot_offer
                 && snapshot_offer.is_installed
             {
-                snapshot_offer.stalled_rounds = 0;
+                snapshot_offer.on_log_advanced();
             }
         }
         while let Some((last_index, bytes)) = self.inflight.front()
@@ -237,7 +207,7 @@ impl Progress {
         self.snapshot_offer =
             self.snapshot_offer.take().filter(|offer| matched >= offer.manifest.index);
         if let Some(snapshot_offer) = &mut self.snapshot_offer {
-            (snapshot_offer.is_installed, snapshot_offer.stalled_rounds) = (true, 0);
+            snapshot_offer.on_log_advanced();
         }
     }
 
@@ -312,19 +282,12 @@ impl Progress {
     /// has responded to. Until then they may still be in flight, because a round trip can span many
     /// intervals.
     pub(crate) fn tick(&mut self, next_round: u64) -> bool {
-        if let Some(snapshot_offer) = &mut self.snapshot_offer {
-            snapshot_offer.stalled_rounds += 1;
-            let stalled_rounds = snapshot_offer.stalled_rounds;
-            if stalled_rounds.is_multiple_of(SNAPSHOT_PROBE_ROUNDS) {
-                // The follower may have crashed after receiving the last byte but before recording
-                // the snapshot. No transfer fails then, and the follower requests nothing. Probing
-                // does not disturb a transfer that is merely stalled.
-                self.restart_probe();
-            }
-            if stalled_rounds >= SNAPSHOT_OFFER_ROUNDS_MAX {
-                self.snapshot_offer = None;
-            }
+        if self.snapshot_offer.as_mut().is_some_and(SnapshotOffer::tick) {
+            // The follower may have crashed after receiving the last byte but before recording the
+            // snapshot. No transfer fails then, and the follower requests nothing.
+            self.restart_probe();
         }
+        self.snapshot_offer.take_if(|offer| offer.is_abandoned());
         let has_append_in_flight = match self.state {
             ReplicationState::Probe(has_append_in_flight) => has_append_in_flight,
             ReplicationState::Replicate => !self.inflight.is_empty(),
@@ -454,13 +417,7 @@ impl Progress {
         let previous_offer = self.snapshot_offer.take();
         let previous_offer =
             previous_offer.filter(|offer| !offer.is_installed && offer.manifest == manifest);
-        self.snapshot_offer = previous_offer.or(Some(SnapshotOffer {
-            manifest,
-            received_bytes: 0,
-            bytes_at_last_failure: 0,
-            is_installed: false,
-            stalled_rounds: 0,
-        }));
+        self.snapshot_offer = previous_offer.or(Some(SnapshotOffer::new(manifest)));
     }
 
     /// The offered snapshot that is not installed yet. The follower may have part of it.
@@ -469,19 +426,9 @@ impl Progress {
         snapshot_offer.map(|snapshot_offer| &*snapshot_offer.manifest)
     }
 
-    /// Returns the index after which the log must be retained for this follower, and the size of
-    /// its snapshot. The index is the last one that it has, or will have once the snapshot is
-    /// installed. `None` if it has no offered snapshot, or has made no progress for `max_stalled_rounds`
-    /// rounds, or longer for a [large snapshot](RESTORE_BYTES_PER_PERIOD).
+    /// See [`SnapshotOffer::needs_log_after`].
     pub(crate) fn needs_log_after(&self, max_stalled_rounds: u16) -> Option<(Index, u64)> {
-        let is_progressing = |offer: &&SnapshotOffer| {
-            u64::from(offer.stalled_rounds / max_stalled_rounds)
-                <= offer.manifest.size / RESTORE_BYTES_PER_PERIOD
-        };
-        let snapshot_offer = self.snapshot_offer.as_ref().filter(is_progressing)?;
-        let last_index =
-            if snapshot_offer.is_installed { self.matched } else { snapshot_offer.manifest.index };
-        Some((last_index, snapshot_offer.manifest.size))
+        self.snapshot_offer.as_ref()?.needs_log_after(self.matched, max_stalled_rounds)
     }
 
     /// Records that `bytes` bytes of a snapshot have arrived, which also shows that the follower is
@@ -489,27 +436,12 @@ impl Progress {
     pub(crate) fn record_snapshot_progress(&mut self, id: SnapshotId, bytes: u64) {
         self.active = true;
         if let Some(snapshot_offer) = &mut self.snapshot_offer {
-            snapshot_offer.stalled_rounds = 0;
-            if snapshot_offer.manifest.id == id {
-                snapshot_offer.received_bytes = snapshot_offer.received_bytes.max(bytes);
-            }
+            snapshot_offer.on_progress(id, bytes);
         }
     }
 
-    /// Handles a failed transfer. If it got no further than the previous failure, the offer is
-    /// dropped: the snapshot may be deleted or corrupt here, or too large for the follower.
     pub(crate) fn on_snapshot_failed(&mut self) {
-        if let Some(snapshot_offer) = &mut self.snapshot_offer
-            && !snapshot_offer.is_installed
-        {
-            let previous_failure_bytes = core::mem::replace(
-                &mut snapshot_offer.bytes_at_last_failure,
-                snapshot_offer.received_bytes,
-            );
-            if snapshot_offer.received_bytes <= previous_failure_bytes {
-                self.snapshot_offer = None;
-            }
-        }
+        self.snapshot_offer.take_if(|offer| !offer.survives_failure());
         self.restart_probe();
     }
 

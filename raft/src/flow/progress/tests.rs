@@ -2,6 +2,7 @@
 
 use super::*;
 use alloc::vec::Vec;
+use consensus_core::snapshot_offer::{ABANDON_AFTER_ROUNDS, RECLAIM_AFTER_ROUNDS};
 
 const COMMIT: Index = Index(100_000);
 
@@ -154,5 +155,5 @@ fn the_log_is_retained_longer_for_a_follower_that_restores_a_larger_snapshot() {
     };
     assert_eq!(rounds_retained(1 << 20), Some(300));
     assert_eq!(rounds_retained(1 << 30), Some(17 * 300));
-    assert_eq!(rounds_retained(1 << 40), Some(SNAPSHOT_OFFER_ROUNDS_MAX.into()));
+    assert_eq!(rounds_retained(1 << 40), Some(ABANDON_AFTER_ROUNDS.into()));
 }
