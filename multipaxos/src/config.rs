@@ -87,7 +87,7 @@ pub struct Options {
     pub unrest: Churn,
     /// A planted bug, for the tests that must find it. Feature `faults`. Default: `None`.
     #[cfg(feature = "faults")]
-    pub fault: Option<PlantedBug>,
+    pub fault: Option<crate::PlantedBug>,
 }
 
 impl Default for Options {
@@ -245,52 +245,4 @@ pub enum ConfigError {
         /// The upper bound.
         end: Duration,
     },
-}
-
-/// Bugs that can be planted to show that the checks find them. Each violates one rule of the
-/// papers.
-#[cfg(feature = "faults")]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[doc(hidden)]
-pub enum PlantedBug {
-    /// A promise is sent before it is durable. After a power loss the acceptor accepts under an
-    /// older ballot, although it told a newer leader that it had accepted nothing.
-    PromiseBeforeDisk,
-    /// A new leader takes all values from the one promise with the highest ballot, instead of the
-    /// highest ballot's value for each slot.
-    OnePromiseForAll,
-    /// A hole is filled with a new command instead of a no-op.
-    HoleFilledWithCommand,
-    /// An acceptor reports to a candidate that it accepted nothing in slots that it has trimmed.
-    TrimmedSaysNothing,
-    /// A replica applies a value that it accepted under an older ballot, because the leader
-    /// announces that the slot is chosen.
-    ChosenUnverified,
-    /// A leader counts acceptances of one of its own earlier ballots.
-    LateAcceptances,
-    /// A membership change takes effect in the next slot, although later slots may be in flight.
-    ChangeInForceAtOnce,
-    /// A leader proposes to new voters without having asked for their promises.
-    NewGroupNotAsked,
-    /// An acceptor promises another node's ballot before a lease that it granted has expired.
-    LeaseNotKept,
-    /// A leader relies on a lease for longer than the clock drift bound allows.
-    LeaseWithoutBound,
-}
-
-#[cfg(feature = "faults")]
-impl PlantedBug {
-    /// All planted bugs.
-    pub const ALL: [Self; 10] = [
-        Self::PromiseBeforeDisk,
-        Self::OnePromiseForAll,
-        Self::HoleFilledWithCommand,
-        Self::TrimmedSaysNothing,
-        Self::ChosenUnverified,
-        Self::LateAcceptances,
-        Self::ChangeInForceAtOnce,
-        Self::NewGroupNotAsked,
-        Self::LeaseNotKept,
-        Self::LeaseWithoutBound,
-    ];
 }

@@ -214,22 +214,6 @@ impl MultiPaxos {
         })
     }
 
-    /// A planted bug.
-    fn plant_commands_in_holes(&self, recovered_runs: &mut [Run]) {
-        for run in recovered_runs.iter_mut().filter(|r| r.kind() == EntryKind::Noop) {
-            if run.epoch() == self.promised.into() {
-                let mut commands = Commands::default();
-                (0..run.count()).for_each(|_| commands.push(b"a new command"));
-                *run = commands.place(Place {
-                    first: run.first(),
-                    epoch: run.epoch(),
-                    previous: Epoch::ZERO,
-                    kind: EntryKind::Command,
-                });
-            }
-        }
-    }
-
     #[inline]
     pub(crate) fn propose(
         &mut self,

@@ -266,11 +266,11 @@ mod recovery;
 mod replica;
 mod slots;
 
-#[cfg(feature = "faults")]
-pub use config::PlantedBug;
 pub use config::{Config, ConfigError, Options};
 pub use extensions::status::{Peer, Role, Status};
 pub use harness::invariant::MultiPaxosInvariants;
+#[cfg(feature = "faults")]
+pub use harness::planted_bug::PlantedBug;
 pub use message::{Message, Page};
 pub use node::{MultiPaxos, Timer};
 pub use record::Record;

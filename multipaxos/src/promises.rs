@@ -28,7 +28,7 @@ pub(crate) struct Promises {
     /// For each slot, the reported entry with the highest ballot.
     pub(crate) highest_accepted: Slots,
     /// The highest ballot reported so far. Used only by a planted bug.
-    best_ballot: Ballot,
+    pub(crate) best_ballot: Ballot,
     /// While the candidate's own slots are being read back: those up to here are in `highest_accepted`.
     pub(crate) own_merged_through: IgnoredInEq<Option<Index>>,
 }
@@ -164,18 +164,6 @@ impl Promises {
     /// Discards the reported entries, once all of them up to `last_slot` have been proposed again.
     pub(crate) fn discard_recovered(&mut self, last_slot: Index) {
         self.highest_accepted = Slots::with_base(last_slot, Epoch::ZERO);
-    }
-
-    /// A planted bug: keeps only the promise with the highest ballot, instead of merging per slot.
-    pub(crate) fn keep_highest_page(&mut self, page: &Page) {
-        let best_ballot = page.accepted.iter().map(|(ballot, _)| *ballot).max();
-        if best_ballot.is_some_and(|best_ballot| best_ballot > self.best_ballot) {
-            self.best_ballot = best_ballot.unwrap_or_default();
-            self.highest_accepted = Slots::default();
-            for (ballot, run) in &page.accepted {
-                self.highest_accepted.put(*ballot, run.clone());
-            }
-        }
     }
 }
 

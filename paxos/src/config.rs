@@ -55,7 +55,7 @@ pub struct Options {
     pub service: consensus_core::service::register::Limits,
     /// A planted bug, for the tests that must find it. Feature `faults`. Default: `None`.
     #[cfg(feature = "faults")]
-    pub fault: Option<PlantedBug>,
+    pub fault: Option<crate::PlantedBug>,
 }
 
 impl Options {
@@ -189,49 +189,4 @@ pub enum ConfigError {
     /// The named option must not be zero.
     #[error("{0} must be more than zero")]
     Zero(&'static str),
-}
-
-/// Bugs that can be injected to show that the checkers detect them. The list is closed; each bug
-/// violates one rule of the paper.
-#[cfg(feature = "faults")]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[doc(hidden)]
-pub enum PlantedBug {
-    /// A promise is sent before it is durable. After a power loss, the acceptor accepts an older
-    /// ballot although it told a newer proposer that it had accepted nothing.
-    PromiseBeforeDisk,
-    /// An acceptance is sent before it is durable, so a power loss can erase a chosen value.
-    AcceptedBeforeDisk,
-    /// Misuse of `Early`: the proposer counts its own promise and acceptance before they are
-    /// durable, and announces a value as chosen that is not durable on a quorum.
-    WrongEarly,
-    /// Ballots omit the boot number. A restarted proposer that lost its own promise reuses a ballot
-    /// with a different value.
-    BallotReused,
-    /// Acceptances of different ballots are counted together, although no single ballot has a
-    /// quorum.
-    LearnerMixesBallots,
-    /// The proposer adopts the first value that a promise reports instead of the value with the
-    /// highest ballot, and may thus ignore a chosen value [Lamport01 §2.2, P2c].
-    WrongPromiseValue,
-    /// Accepting a ballot does not raise the promise. An acceptor that accepted ballot 2 without
-    /// seeing its `Prepare` can then accept ballot 1.
-    AcceptDoesNotRaisePromise,
-    /// A read returns the newest accepted value that it finds, whether or not it is chosen.
-    ReadUnchosen,
-}
-
-#[cfg(feature = "faults")]
-impl PlantedBug {
-    /// All injectable bugs.
-    pub const ALL: [Self; 8] = [
-        Self::PromiseBeforeDisk,
-        Self::AcceptedBeforeDisk,
-        Self::WrongEarly,
-        Self::BallotReused,
-        Self::LearnerMixesBallots,
-        Self::WrongPromiseValue,
-        Self::AcceptDoesNotRaisePromise,
-        Self::ReadUnchosen,
-    ];
 }

@@ -182,14 +182,12 @@ mod proposer;
 mod record;
 mod slots;
 
-#[cfg(feature = "faults")]
-pub use config::PlantedBug;
 pub use config::{Ballots, Config, ConfigError, GiveUp, Options};
 pub use extensions::status::{Refused, Status};
-#[cfg(feature = "faults")]
-pub use extensions::sticky::StickyBug;
 pub use flow::backoff::Backoff;
 pub use harness::invariant::PaxosInvariants;
+#[cfg(feature = "faults")]
+pub use harness::planted_bug::{PlantedBug, StickyBug};
 pub use message::{Acceptance, Message, ReadId};
 pub use node::{Paxos, Timer};
 pub use record::Record;

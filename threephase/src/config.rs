@@ -61,7 +61,7 @@ pub struct Options {
     pub service: Limits,
     /// A planted bug, for the tests that must find it. Feature `faults`. Default: `None`.
     #[cfg(feature = "faults")]
-    pub fault: Option<PlantedBug>,
+    pub fault: Option<crate::PlantedBug>,
 }
 
 impl Default for Options {
@@ -183,38 +183,4 @@ pub enum ConfigError {
     /// The named option must not be zero.
     #[error("{0} must be more than zero")]
     Zero(&'static str),
-}
-
-/// Bugs that can be injected to show that the checkers detect them. The list is closed; each bug
-/// violates one rule of the protocol.
-#[cfg(feature = "faults")]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[doc(hidden)]
-pub enum PlantedBug {
-    /// A yes vote is sent before its record is durable.
-    VoteBeforeDisk,
-    /// A pre-commit is acknowledged before its record is durable.
-    UnloggedPreCommit,
-    /// A vote that times out counts as yes.
-    SilenceIsConsent,
-    /// A recovered site relies on its own state as if it had never failed.
-    RecoveredDecides,
-    /// A site reports its state without persisting the election round, and continues to obey older
-    /// rounds.
-    ReportsBeforeElected,
-    /// Any pre-commit in a quorum of reports counts, even if a newer attempt was reported.
-    IgnoresAttempts,
-}
-
-#[cfg(feature = "faults")]
-impl PlantedBug {
-    /// All injectable bugs.
-    pub const ALL: [Self; 6] = [
-        Self::VoteBeforeDisk,
-        Self::UnloggedPreCommit,
-        Self::SilenceIsConsent,
-        Self::RecoveredDecides,
-        Self::ReportsBeforeElected,
-        Self::IgnoresAttempts,
-    ];
 }

@@ -226,11 +226,11 @@ mod record;
 mod recovery;
 mod termination;
 
-#[cfg(feature = "faults")]
-pub use config::PlantedBug;
 pub use config::{Config, ConfigError, Mode, Options};
 pub use extensions::status::{Refused, Status};
 pub use harness::invariant::ThreePhaseInvariants;
+#[cfg(feature = "faults")]
+pub use harness::planted_bug::PlantedBug;
 pub use message::{Epoch, Message, Stage};
 pub use node::{ThreePhase, Timer};
 pub use record::Record;

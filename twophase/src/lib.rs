@@ -312,12 +312,12 @@ mod termination;
 #[cfg(feature = "faults")]
 #[allow(deprecated)]
 pub use compat::Fault;
-#[cfg(feature = "faults")]
-pub use config::PlantedBug;
 pub use config::{Config, ConfigError, Options, Presumption};
 pub use extensions::replicated::{ReplicatedCoordinator, ReplicatedTwoPhase};
 pub use extensions::status::{Refused, Status};
 pub use harness::invariant::TwoPhaseInvariants;
+#[cfg(feature = "faults")]
+pub use harness::planted_bug::PlantedBug;
 pub use message::{Ballot, Message};
 pub use node::{Timer, TwoPhase};
 pub use record::Record;

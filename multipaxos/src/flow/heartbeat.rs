@@ -259,13 +259,6 @@ impl HeartbeatState {
 
 /// Heartbeats.
 impl MultiPaxos {
-    /// A planted bug: a lagging node catches up only from the members that its own log lists.
-    #[cfg(feature = "faults")]
-    #[doc(hidden)]
-    pub const fn ask_only_listed_members(&mut self) {
-        self.heartbeats.asks_only_listed_members = true;
-    }
-
     pub(crate) fn start(&mut self, now: Time, effects: &mut Effects<Self>) {
         self.promise_record.settle(effects.durable());
         self.grant_after_restart(now);

@@ -4,6 +4,7 @@
 pub(crate) mod algorithm;
 pub(crate) mod invariant;
 pub(crate) mod named_options;
+pub(crate) mod planted_bug;
 
 #[cfg(all(feature = "sim", debug_assertions, not(test)))]
 #[used]

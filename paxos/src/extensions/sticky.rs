@@ -37,7 +37,7 @@ const PROBE_INTERVAL_MAX: u32 = 256;
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct RoundZeroClaim {
     /// The version whose round 0 this incarnation may use, or zero.
-    version: Version,
+    pub(crate) version: Version,
     /// Whether another node has sent a `Prepare` since this node's last proposal began.
     is_contended: bool,
 }
@@ -69,40 +69,7 @@ impl StickyNegotiation {
     }
 }
 
-/// Bugs of sticky Paxos that can be injected to show that the checkers detect them.
-#[cfg(feature = "faults")]
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-#[non_exhaustive]
-#[doc(hidden)]
-pub enum StickyBug {
-    /// A proposer that adopted a value also gets round 0.
-    AdopterOwnsRoundZero,
-    /// A proposer may use round 0 of any later version.
-    RoundZeroOfAnyVersion,
-    /// Round 0 can be used twice.
-    RoundZeroReused,
-    /// A restarted node infers its right to round 0 from its last acceptance.
-    RoundZeroSurvivesRestart,
-}
-
 impl Paxos {
-    /// Injects a bug. Call this before the first input.
-    #[cfg(feature = "faults")]
-    #[doc(hidden)]
-    pub fn plant(&mut self, bug: StickyBug) {
-        self.sticky_bug = Some(bug);
-        if bug == StickyBug::RoundZeroSurvivesRestart {
-            for slot in (0..self.slots.len()).map(SlotId) {
-                let slot_state = &mut self.slots[slot];
-                if let Some((version, acceptance)) = &slot_state.register.accepted
-                    && acceptance.ballot.node == self.config.node()
-                {
-                    slot_state.round_zero_claim.version = version.next();
-                }
-            }
-        }
-    }
-
     pub(crate) fn is_sticky(&self) -> bool {
         self.config.policy().is_sticky()
     }
@@ -115,7 +82,7 @@ impl Paxos {
     /// Called when a ballot of this node has chosen `version`.
     pub(crate) fn grant_round_zero(&mut self, slot: SlotId, version: Version, was_free: bool) {
         let grants_any_ballot =
-            consensus_core::planted!(self.sticky_bug, StickyBug::AdopterOwnsRoundZero);
+            consensus_core::planted!(self.sticky_bug, crate::StickyBug::AdopterOwnsRoundZero);
         if self.is_sticky() && (was_free || grants_any_ballot) {
             self.slots[slot].round_zero_claim.version = version.next();
         }
@@ -129,11 +96,11 @@ impl Paxos {
     /// Consumes the right to round 0. Returns whether a proposal for `version` may use it.
     pub(crate) fn claim_round_zero(&mut self, slot: SlotId, version: Version) -> bool {
         let claim = mem::take(&mut self.slots[slot].round_zero_claim);
-        if consensus_core::planted!(self.sticky_bug, StickyBug::RoundZeroReused) {
+        if consensus_core::planted!(self.sticky_bug, crate::StickyBug::RoundZeroReused) {
             self.slots[slot].round_zero_claim.version = claim.version;
         }
         let claims_any_version =
-            consensus_core::planted!(self.sticky_bug, StickyBug::RoundZeroOfAnyVersion);
+            consensus_core::planted!(self.sticky_bug, crate::StickyBug::RoundZeroOfAnyVersion);
         if claims_any_version && claim.version > Version::ZERO && claim.version < version {
             return true;
         }

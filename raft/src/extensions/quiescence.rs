@@ -39,14 +39,6 @@ impl Raft {
         }
     }
 
-    /// Plants a bug: the leader quiesces as soon as the group is idle, without its followers'
-    /// consent.
-    #[cfg(feature = "faults")]
-    #[doc(hidden)]
-    pub const fn rest_alone(&mut self) {
-        self.quiesces_without_consent = true;
-    }
-
     /// Whether `rest_alone` was called.
     #[cfg(feature = "faults")]
     pub(crate) const fn skips_consent(&self) -> bool {

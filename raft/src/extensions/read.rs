@@ -51,7 +51,7 @@ pub(crate) struct LeaderReads {
     /// Whether lease reads are disabled for the rest of this term.
     is_lease_revoked: bool,
     #[cfg(feature = "faults")]
-    requests_count_as_heartbeats: bool,
+    pub(crate) requests_count_as_heartbeats: bool,
 }
 
 impl LeaderReads {
@@ -155,16 +155,6 @@ impl LeaderReads {
 }
 
 impl Raft {
-    /// Plants a bug in a leader, for the rest of its term: a read request counts as a response to
-    /// the latest heartbeat round, so it confirms other reads and extends the lease.
-    #[cfg(feature = "faults")]
-    #[doc(hidden)]
-    pub fn count_read_requests_as_heartbeats(&mut self) {
-        if let Role::Leader(leader) = &mut self.role {
-            leader.reads.requests_count_as_heartbeats = true;
-        }
-    }
-
     pub(crate) fn on_read(&mut self, now: Time, token: Token, effects: &mut Effects<Self>) {
         match self.role {
             Role::Leader(_) => self.serve_or_queue_read(now, ReadOrigin::Local(token), effects),

@@ -1,5 +1,7 @@
 //! Bugs that can be planted, to show that the checks find them.
 
+use crate::node::{Raft, Role};
+
 /// The bugs that can be planted. Each violates one rule of the paper.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[doc(hidden)]
@@ -54,4 +56,22 @@ impl PlantedBug {
         Self::AnswersUnconfirmed,
         Self::AnswersAcrossRuns,
     ];
+}
+
+impl Raft {
+    /// Plants a bug: the leader quiesces as soon as the group is idle, without its followers'
+    /// consent.
+    #[doc(hidden)]
+    pub const fn rest_alone(&mut self) {
+        self.quiesces_without_consent = true;
+    }
+
+    /// Plants a bug in a leader, for the rest of its term: a read request counts as a response to
+    /// the latest heartbeat round, so it confirms other reads and extends the lease.
+    #[doc(hidden)]
+    pub fn count_read_requests_as_heartbeats(&mut self) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.reads.requests_count_as_heartbeats = true;
+        }
+    }
 }

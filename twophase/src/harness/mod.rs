@@ -4,6 +4,8 @@
 pub(crate) mod algorithm;
 pub(crate) mod invariant;
 pub(crate) mod named_options;
+#[cfg(feature = "faults")]
+pub(crate) mod planted_bug;
 
 #[cfg(all(feature = "sim", debug_assertions, not(test)))]
 #[used]

@@ -4,7 +4,7 @@ use crate::sources::{protocols, root, strip_comment};
 use std::{fs, path::PathBuf};
 
 /// The files below `src/` that every protocol crate has.
-const SHARED_FILES: [&str; 10] = [
+const SHARED_FILES: [&str; 11] = [
     "config.rs",
     "message.rs",
     "record.rs",
@@ -15,6 +15,7 @@ const SHARED_FILES: [&str; 10] = [
     "harness/algorithm.rs",
     "harness/invariant.rs",
     "harness/named_options.rs",
+    "harness/planted_bug.rs",
 ];
 
 const RULES_HEADING: &str = "# The paper's rules in the code";
