@@ -169,19 +169,3 @@ impl MultiPaxos {
         self.mark_chosen_through(chosen_index);
     }
 }
-
-/// Sends a response once this node's pending writes are durable. Only planted bugs set `skips_disk_wait`.
-pub(crate) fn send_response(
-    to: NodeId,
-    message: Message,
-    skips_disk_wait: bool,
-    effects: &mut Effects<MultiPaxos>,
-) {
-    #[cfg(feature = "faults")]
-    if skips_disk_wait {
-        effects.send_early(to, message, consensus_core::Early::QuorumHolds);
-        return;
-    }
-    let _ = skips_disk_wait;
-    effects.send(to, message);
-}

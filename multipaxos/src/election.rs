@@ -3,7 +3,6 @@
 //! `flow/heartbeat.rs` decides which node campaigns.
 
 use crate::{
-    acceptor::send_response,
     extensions::group::Configuration,
     flow::{candidate_watch::PrepareResponse, deferred::Deferred},
     leader::Leader,
@@ -200,7 +199,6 @@ impl MultiPaxos {
         effects: &mut Effects<Self>,
     ) {
         let candidate = ballot.node;
-        let skips_disk_wait = planted!(self.config.options, PromiseBeforeDisk);
         let message = match self.build_promise_page(after) {
             Ok(page) => {
                 if !page.accepted.is_empty() {
@@ -218,7 +216,11 @@ impl MultiPaxos {
                 Message::Trimmed { ballot, through: trimmed_through }
             }
         };
-        send_response(candidate, message, skips_disk_wait, effects);
+        if planted!(self.config.options, PromiseBeforeDisk) {
+            return effects.send_early(candidate, message, Early::QuorumHolds);
+        }
+        // The persistence gate holds this message until the promise is durable.
+        effects.send(candidate, message);
     }
 
     /// The entries accepted after `after`, as many as one message may carry.

@@ -248,6 +248,10 @@ macro_rules! planted {
     ($options:expr, $bug:ident) => {
         consensus_core::planted!($options.fault, crate::PlantedBug::$bug)
     };
+    // A bug that a method plants, by setting this flag.
+    ($flag:expr) => {
+        consensus_core::planted!(Some($flag), true)
+    };
 }
 
 mod acceptor;

@@ -40,7 +40,7 @@ use crate::{
 };
 use bytes::Bytes;
 use consensus_core::{
-    Ballot, Effects, Lsn, NodeId,
+    Ballot, Early, Effects, Lsn, NodeId,
     contract::register::{Instance, Version},
     wire::kept,
 };
@@ -290,8 +290,11 @@ impl Paxos {
                 None => return,
             },
         };
-        let skip_sync = planted!(self.config, PromiseBeforeDisk);
-        send_response(from, message, skip_sync, effects);
+        if planted!(self.config, PromiseBeforeDisk) {
+            return effects.send_early(from, message, Early::QuorumHolds);
+        }
+        // The persistence gate holds this message until the promise is durable.
+        effects.send(from, message);
     }
 
     /// Phase 2b, for a remote proposer.
@@ -317,8 +320,11 @@ impl Paxos {
                 None => return,
             },
         };
-        let skip_sync = planted!(self.config, AcceptedBeforeDisk);
-        send_response(from, message, skip_sync, effects);
+        if planted!(self.config, AcceptedBeforeDisk) {
+            return effects.send_early(from, message, Early::QuorumHolds);
+        }
+        // The persistence gate holds this message until the acceptance is durable.
+        effects.send(from, message);
     }
 
     /// Phase 1b, for the local proposer. No message is sent, and the promise counts only once it is
@@ -385,18 +391,6 @@ impl Paxos {
             }
         }
     }
-}
-
-/// Sends a response once all forced records are durable. `skip_sync` is true only for injected
-/// bugs.
-fn send_response(to: NodeId, message: Message, skip_sync: bool, effects: &mut Effects<Paxos>) {
-    #[cfg(feature = "faults")]
-    if skip_sync {
-        effects.send_early(to, message, consensus_core::Early::QuorumHolds);
-        return;
-    }
-    let _ = skip_sync;
-    effects.send(to, message);
 }
 
 #[cfg(test)]

@@ -162,6 +162,9 @@ extern crate alloc;
 
 /// Whether the named bug is injected. Always false without the feature `faults`.
 macro_rules! planted {
+    ($node:expr, StickyBug::$bug:ident) => {
+        consensus_core::planted!($node.sticky_bug, crate::StickyBug::$bug)
+    };
     ($config:expr, $bug:ident) => {
         consensus_core::planted!($config.options().fault, crate::PlantedBug::$bug)
     };

@@ -388,8 +388,9 @@ impl Raft {
             self.stalled_write =
                 Some(*stalled_write).filter(|stalled_write| !stalled_write.is_durable());
         }
-        #[cfg(feature = "faults")]
-        if let Some(manifest) = self.late_restore.take() {
+        if planted!(self.config, CommitOvertakesSnapshot)
+            && let Some(manifest) = self.late_restore.take()
+        {
             effects.emit(Event::Restore(manifest));
         }
         match &mut self.role {

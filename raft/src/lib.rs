@@ -224,20 +224,21 @@
 
 extern crate alloc;
 
-/// Whether the named bug is planted. Always false without the feature `faults`.
+/// Whether the named bug is planted. Always false without the feature `faults` or, for a
+/// `ProgressBug`, outside this crate's unit tests.
 macro_rules! planted {
-    ($config:expr, $bug:ident) => {
-        consensus_core::planted!($config.fault, crate::PlantedBug::$bug)
-    };
-}
-
-/// Whether a test has planted the named `ProgressBug`. Always false elsewhere.
-macro_rules! planted_in_test {
-    ($bug:ident) => {
+    (ProgressBug::$bug:ident) => {
         core::cfg_select! {
             test => crate::harness::progress_bugs::ProgressBug::$bug.is_planted(),
             _ => false,
         }
+    };
+    ($config:expr, $bug:ident) => {
+        consensus_core::planted!($config.fault, crate::PlantedBug::$bug)
+    };
+    // A bug that a method plants, by setting this flag.
+    ($flag:expr) => {
+        consensus_core::planted!(Some($flag), true)
     };
 }
 

@@ -141,7 +141,7 @@ pub struct Raft {
     pub(crate) quiesced_round: Option<u64>,
     #[cfg(feature = "faults")]
     pub(crate) quiesces_without_consent: bool,
-    #[cfg(feature = "faults")]
+    /// Only a planted bug postpones this event.
     pub(crate) late_restore: Option<Box<consensus_core::contract::replicated_log::Manifest>>,
 }
 

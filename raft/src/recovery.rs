@@ -163,7 +163,6 @@ impl Recovery {
             quiesced_round: None,
             #[cfg(feature = "faults")]
             quiesces_without_consent: false,
-            #[cfg(feature = "faults")]
             late_restore: None,
         })
     }

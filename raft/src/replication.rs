@@ -244,7 +244,7 @@ impl Raft {
     }
 
     pub(crate) fn on_heartbeat_due(&mut self, now: Time, effects: &mut Effects<Self>) {
-        let offers_quiescence = self.offers_quiescence() && !planted_in_test!(NeverQuiesces);
+        let offers_quiescence = self.offers_quiescence() && !planted!(ProgressBug::NeverQuiesces);
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
@@ -309,7 +309,8 @@ impl Raft {
         offers_quiescence: bool,
         effects: &mut Effects<Self>,
     ) {
-        let (term, commit, skips_consent) = (self.term, self.commit, self.skips_consent());
+        let (term, commit) = (self.term, self.commit);
+        let skips_consent = planted!(self.quiesces_without_consent);
         let early_send_reason = Early::Authority(self.term_record_lsn());
         let Role::Leader(leader) = &mut self.role else {
             return;
@@ -333,7 +334,7 @@ impl Raft {
         for (token, _) in leader.pending_proposals.drain(..) {
             self.reject_request(token, reason.clone(), effects);
         }
-        if planted_in_test!(DeposedLeaderKeepsReads) {
+        if planted!(ProgressBug::DeposedLeaderKeepsReads) {
             return;
         }
         for token in leader.reads.drain_local_tokens() {

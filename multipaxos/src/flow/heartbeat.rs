@@ -361,7 +361,7 @@ impl MultiPaxos {
     /// node and send it heartbeats, so it asks for their chosen index and fetches from them. A node
     /// that hears its leader does not ask: the sender is then a removed node that still runs.
     fn note_unlisted(&mut self, node: NodeId) {
-        if self.heartbeats.has_peer(node) || self.heartbeats.asks_only_listed_members {
+        if self.heartbeats.has_peer(node) || planted!(self.heartbeats.asks_only_listed_members) {
             return;
         }
         if !self.known_leader().is_some_and(|leader| self.is_responsive(leader)) {

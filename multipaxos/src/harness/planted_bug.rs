@@ -62,7 +62,7 @@ impl MultiPaxos {
         self.heartbeats.asks_only_listed_members = true;
     }
 
-    /// A planted bug.
+    /// A planted bug: replaces the no-ops of this leader with commands.
     pub(crate) fn plant_commands_in_holes(&self, recovered_runs: &mut [Run]) {
         for run in recovered_runs.iter_mut().filter(|r| r.kind() == EntryKind::Noop) {
             if run.epoch() == self.promised.into() {

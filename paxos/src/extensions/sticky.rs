@@ -81,8 +81,7 @@ impl Paxos {
 
     /// Called when a ballot of this node has chosen `version`.
     pub(crate) fn grant_round_zero(&mut self, slot: SlotId, version: Version, was_free: bool) {
-        let grants_any_ballot =
-            consensus_core::planted!(self.sticky_bug, crate::StickyBug::AdopterOwnsRoundZero);
+        let grants_any_ballot = planted!(self, StickyBug::AdopterOwnsRoundZero);
         if self.is_sticky() && (was_free || grants_any_ballot) {
             self.slots[slot].round_zero_claim.version = version.next();
         }
@@ -96,11 +95,10 @@ impl Paxos {
     /// Consumes the right to round 0. Returns whether a proposal for `version` may use it.
     pub(crate) fn claim_round_zero(&mut self, slot: SlotId, version: Version) -> bool {
         let claim = mem::take(&mut self.slots[slot].round_zero_claim);
-        if consensus_core::planted!(self.sticky_bug, crate::StickyBug::RoundZeroReused) {
+        if planted!(self, StickyBug::RoundZeroReused) {
             self.slots[slot].round_zero_claim.version = claim.version;
         }
-        let claims_any_version =
-            consensus_core::planted!(self.sticky_bug, crate::StickyBug::RoundZeroOfAnyVersion);
+        let claims_any_version = planted!(self, StickyBug::RoundZeroOfAnyVersion);
         if claims_any_version && claim.version > Version::ZERO && claim.version < version {
             return true;
         }

@@ -39,17 +39,6 @@ impl Raft {
         }
     }
 
-    /// Whether `rest_alone` was called.
-    #[cfg(feature = "faults")]
-    pub(crate) const fn skips_consent(&self) -> bool {
-        self.quiesces_without_consent
-    }
-
-    #[cfg(not(feature = "faults"))]
-    pub(crate) const fn skips_consent(&self) -> bool {
-        false
-    }
-
     /// Wakes this node for a request from its application.
     pub(crate) fn unquiesce_on_request(
         &mut self,
@@ -166,8 +155,8 @@ impl Raft {
         let Role::Leader(leader) = &self.role else {
             return;
         };
-        let (quiescence, followers, skips_consent) =
-            (leader.quiescence, &leader.progress, self.skips_consent());
+        let (quiescence, followers) = (leader.quiescence, &leader.progress);
+        let skips_consent = planted!(self.quiesces_without_consent);
         let accepts = |follower: &Progress| {
             quiescence.counts(follower.accepted_quiesce_round) || skips_consent
         };
@@ -200,11 +189,11 @@ impl Raft {
         (from, round, accepts_offer): (NodeId, u64, bool),
         effects: &mut Effects<Self>,
     ) {
-        let (skips_consent, last_index) = (self.skips_consent(), self.log.last());
+        let last_index = self.log.last();
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        if !leader.quiescence.counts(round) || skips_consent {
+        if !leader.quiescence.counts(round) || planted!(self.quiesces_without_consent) {
             return;
         }
         let follower = leader.progress.iter_mut().find(|p| p.peer == from);

@@ -169,9 +169,8 @@ impl Raft {
         (boot, number): (Boot, u64),
         effects: &mut Effects<Self>,
     ) {
-        #[cfg(feature = "faults")]
         if let Role::Leader(leader) = &self.role
-            && leader.reads.requests_count_as_heartbeats
+            && planted!(leader.reads.requests_count_as_heartbeats)
         {
             let round = leader.reads.round;
             self.on_heartbeat_response(now, from, round, effects);

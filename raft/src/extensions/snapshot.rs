@@ -202,8 +202,7 @@ impl Raft {
         // This event and all later ones wait for the disk, so the application never applies the
         // next entry to the old state.
         if planted!(self.config, CommitOvertakesSnapshot) {
-            #[cfg(feature = "faults")]
-            self.late_restore.replace(manifest);
+            self.late_restore = Some(manifest);
         } else {
             effects.emit(Event::Restore(manifest));
         }

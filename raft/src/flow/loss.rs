@@ -20,12 +20,12 @@ impl Raft {
     /// Handles a follower that responds to heartbeats, but does not acknowledge its appends.
     #[cold]
     pub(crate) fn probe_for_loss(&mut self, peer: NodeId, effects: &mut Effects<Self>) {
-        if planted_in_test!(IgnoresLostAppends) {
+        if planted!(ProgressBug::IgnoresLostAppends) {
             return;
         }
         let probe = self
             .choose_loss_probe(peer, effects)
-            .filter(|_| !planted_in_test!(TimerResendsPayload));
+            .filter(|_| !planted!(ProgressBug::TimerResendsPayload));
         let Some(progress) = self.progress_of(peer) else {
             return;
         };
