@@ -182,9 +182,7 @@ impl MultiPaxos {
         match self.heartbeats.candidate.respond_to_prepare(after) {
             PrepareResponse::Page => self.send_promise(ballot, after, effects),
             PrepareResponse::Probe { after } => {
-                let chosen = self.chosen_index;
-                let page =
-                    Page { after, through: after, last: false, chosen, accepted: Vec::new() };
+                let page = Page::loss_probe(after, self.chosen_index);
                 effects.send(from, Message::Promise { ballot, page: Box::new(page) });
             }
             PrepareResponse::Nothing => {}

@@ -3,7 +3,7 @@
 use crate::extensions::settings_check;
 use alloc::{boxed::Box, vec::Vec};
 use consensus_core::{Ballot, DecodeError, Decoder, Field, Index, codec, log::Run, rest};
-use core::fmt;
+use core::{cmp::Ordering, fmt};
 
 /// A message between a leader or candidate and another node. The last five variants pass between
 /// any two nodes.
@@ -141,6 +141,58 @@ pub enum Message {
     },
 }
 
+/// What the round of a [`Message::Heartbeat`] means.
+#[derive(Clone, Copy)]
+pub(crate) enum Heartbeat {
+    Plain(u64),
+    OffersQuiescence(u64),
+}
+
+impl Heartbeat {
+    pub(crate) const fn decode(bits: u64) -> Self {
+        let round = settings_check::round_number(bits);
+        if rest::is_offer(bits) { Self::OffersQuiescence(round) } else { Self::Plain(round) }
+    }
+}
+
+/// What the round of a [`Message::Alive`] means.
+#[derive(Clone, Copy)]
+pub(crate) enum HeartbeatResponse {
+    Plain(u64),
+    AcceptsQuiescence(u64),
+}
+
+impl HeartbeatResponse {
+    pub(crate) const fn decode(bits: u64) -> Self {
+        match settings_check::round_number(bits) {
+            round if rest::is_acceptance(bits) => Self::AcceptsQuiescence(round),
+            round => Self::Plain(round),
+        }
+    }
+}
+
+/// What a [`Message::Fetch`] asks for.
+pub(crate) enum FetchPurpose {
+    ChosenEntries,
+    /// The promised candidate asks for a page of the promise again.
+    LostPage,
+    LossProbe,
+    /// No log is this long, and the next index would overflow.
+    Invalid,
+}
+
+impl FetchPurpose {
+    /// `is_page_missing`: the sender was probed for a page of a promise that ends at `through`.
+    pub(crate) fn decode(after: Index, through: Index, is_page_missing: bool) -> Self {
+        match after.cmp(&through) {
+            _ if after == Index(u64::MAX) => Self::Invalid,
+            Ordering::Equal => Self::LossProbe,
+            Ordering::Less if is_page_missing => Self::LostPage,
+            Ordering::Less | Ordering::Greater => Self::ChosenEntries,
+        }
+    }
+}
+
 /// Like the derived implementation, but strips the extra bits from round numbers.
 impl fmt::Debug for Message {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -238,6 +290,14 @@ pub struct Page {
     pub chosen: Index,
     /// The entries in slot order, each run with the ballot under which it was last accepted.
     pub accepted: Vec<(Ballot, Run)>,
+}
+
+impl Page {
+    /// A page of no slots that is not the last. It needs no decoding: like any other page, it shows
+    /// the candidate whether the slots up to `after` have arrived.
+    pub(crate) const fn loss_probe(after: Index, chosen: Index) -> Self {
+        Self { after, through: after, last: false, chosen, accepted: Vec::new() }
+    }
 }
 
 impl Field for Page {

@@ -2,10 +2,10 @@
 
 use crate::{
     config::Config,
-    extensions::{group::MembershipHistory, status::Status},
+    extensions::{group::MembershipHistory, settings_check::Settings, status::Status},
     flow::heartbeat::HeartbeatState,
     leader::Leader,
-    message::Message,
+    message::{FetchPurpose, Heartbeat, HeartbeatResponse, Message},
     promises::Promises,
     record::Record,
     slots::Slots,
@@ -224,17 +224,28 @@ impl MultiPaxos {
                 self.on_confirmed(from, (ballot, round, is_lease_granted), effects);
             }
             Message::Succeed { ballot } => self.on_succeed(now, from, ballot, effects),
-            Message::Heartbeat { round } => self.on_heartbeat(from, round, effects),
+            Message::Heartbeat { round } => {
+                if self.compare_settings(from, Settings::decode(round)) {
+                    self.on_heartbeat(from, Heartbeat::decode(round), effects);
+                }
+            }
             Message::Alive { round, promised, leader, chosen } => {
-                self.on_alive(from, round, (promised, leader), chosen, effects)
+                let response = HeartbeatResponse::decode(round);
+                self.on_alive(from, response, (promised, leader), chosen, effects)
             }
-            Message::Fetch { after, through }
-                if after < through
-                    && self.heartbeats.candidate.is_page_missing(self.promised, from, through) =>
-            {
-                self.send_promise(self.promised, after, effects);
+            Message::Fetch { after, through } => {
+                let is_page_missing =
+                    self.heartbeats.candidate.is_page_missing(self.promised, from, through);
+                match FetchPurpose::decode(after, through, is_page_missing) {
+                    FetchPurpose::ChosenEntries => self.on_fetch(from, after, through, effects),
+                    FetchPurpose::LostPage => self.send_promise(self.promised, after, effects),
+                    FetchPurpose::LossProbe => self.on_probe(from, after, effects),
+                    FetchPurpose::Invalid => {}
+                }
             }
-            Message::Fetch { after, through } => self.on_fetch(from, after, through, effects),
+            Message::Learn { runs, chosen } if runs.is_empty() => {
+                self.on_probe_response(from, chosen)
+            }
             Message::Learn { runs, chosen } => self.on_learn(from, runs, chosen, effects),
             Message::SnapshotSent { .. } => self.on_snapshot_sent(from),
         }

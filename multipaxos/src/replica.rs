@@ -250,13 +250,6 @@ impl MultiPaxos {
         through: Index,
         effects: &mut Effects<Self>,
     ) {
-        // No log is this long, and the next index would overflow.
-        if after == Index(u64::MAX) {
-            return;
-        }
-        if through == after {
-            return self.on_probe(from, after, effects);
-        }
         if after < self.slots.base() {
             if let Some(through) = self.send_snapshot(from, effects) {
                 effects.send(from, Message::SnapshotSent { through });
@@ -283,7 +276,7 @@ impl MultiPaxos {
     }
 
     /// Responds to an empty fetch, behind everything that is in flight to its sender.
-    fn on_probe(&mut self, from: NodeId, after: Index, effects: &mut Effects<Self>) {
+    pub(crate) fn on_probe(&mut self, from: NodeId, after: Index, effects: &mut Effects<Self>) {
         if let Role::Leader(leader) = &mut self.role {
             match leader.window(from) {
                 Some(window) => window.announced_chosen = None,
@@ -299,6 +292,12 @@ impl MultiPaxos {
         effects.send(from, Message::Learn { runs: Vec::new(), chosen });
     }
 
+    pub(crate) fn on_probe_response(&mut self, from: NodeId, peer_chosen: Index) {
+        if !matches!(self.role, Role::Leader(_)) {
+            self.catch_up.on_probe_response(from, peer_chosen);
+        }
+    }
+
     pub(crate) fn on_learn(
         &mut self,
         from: NodeId,
@@ -308,9 +307,6 @@ impl MultiPaxos {
     ) {
         if matches!(self.role, Role::Leader(_)) {
             return;
-        }
-        if runs.is_empty() {
-            return self.catch_up.on_probe_response(from, peer_chosen);
         }
         let previous_chosen = self.chosen_index;
         self.catch_up.entries_arrived = true;

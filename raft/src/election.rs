@@ -3,7 +3,7 @@
 use crate::{
     extensions::read::LeaderReads,
     flow::progress::Progress,
-    message::Message,
+    message::{Message, UNPROMPTED_ROUND},
     node::{Leader, Raft, Role, Timer},
     record::Record,
 };
@@ -270,7 +270,7 @@ impl Raft {
             | Message::Commit { .. }
             | Message::InstallSnapshot { .. }
             | Message::ReadIndex { .. } => {
-                effects.send(from, Message::Heard { term: self.term, round: 0 });
+                effects.send(from, Message::Heard { term: self.term, round: UNPROMPTED_ROUND });
             }
             Message::Vote { .. }
             | Message::Appended { .. }

@@ -167,6 +167,42 @@ codec! {
     }
 }
 
+/// The round of [`HeartbeatResponse::Unprompted`]. Heartbeat rounds start at 1.
+pub(crate) const UNPROMPTED_ROUND: u64 = 0;
+
+/// What the round of a [`Message::Heartbeat`] means.
+#[derive(Clone, Copy)]
+pub(crate) enum Heartbeat {
+    Plain(u64),
+    OffersQuiescence(u64),
+}
+
+impl Heartbeat {
+    pub(crate) const fn decode(bits: u64) -> Self {
+        let round = rest::number(bits);
+        if rest::is_offer(bits) { Self::OffersQuiescence(round) } else { Self::Plain(round) }
+    }
+}
+
+/// What the round of a [`Message::Heard`] means.
+#[derive(Clone, Copy)]
+pub(crate) enum HeartbeatResponse {
+    Plain(u64),
+    AcceptsQuiescence(u64),
+    /// Responds to no round: the sender has woken up, or tells a stale node the term.
+    Unprompted,
+}
+
+impl HeartbeatResponse {
+    pub(crate) const fn decode(bits: u64) -> Self {
+        match rest::number(bits) {
+            _ if bits == UNPROMPTED_ROUND => Self::Unprompted,
+            round if rest::is_acceptance(bits) => Self::AcceptsQuiescence(round),
+            round => Self::Plain(round),
+        }
+    }
+}
+
 /// Like the derived implementation, but shows the quiescence bits of a round separately.
 impl fmt::Debug for Message {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

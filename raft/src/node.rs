@@ -7,7 +7,7 @@ use crate::{
         status::{Role as RoleStatus, Status},
     },
     flow::progress::Progress,
-    message::Message,
+    message::{Heartbeat, HeartbeatResponse, Message},
     record::Record,
 };
 use alloc::{boxed::Box, vec::Vec};
@@ -277,9 +277,11 @@ impl Raft {
             }
             Message::Commit { commit, .. } => self.on_commit(from, commit, effects),
             Message::Heartbeat { commit, round, .. } => {
-                self.on_heartbeat(from, commit, round, effects);
+                self.on_heartbeat(from, commit, Heartbeat::decode(round), effects);
             }
-            Message::Heard { round, .. } => self.on_heartbeat_response(now, from, round, effects),
+            Message::Heard { round, .. } => {
+                self.on_heartbeat_response(now, from, HeartbeatResponse::decode(round), effects)
+            }
             Message::InstallSnapshot { manifest, .. } => {
                 self.on_install_snapshot(from, &manifest, effects);
             }

@@ -2,7 +2,7 @@
 
 use crate::{
     flow::progress::Progress,
-    message::Message,
+    message::{Heartbeat, Message},
     node::{Leader, Raft, Role, Timer},
     record::Record,
 };
@@ -466,14 +466,16 @@ impl Raft {
         &mut self,
         from: NodeId,
         commit: Index,
-        round: u64,
+        heartbeat: Heartbeat,
         effects: &mut Effects<Self>,
     ) {
         if !self.accept_leader(from, effects) {
             return;
         }
-        let (offers_quiescence, round) = (rest::is_offer(round), rest::number(round));
-        let accepts_quiescence = offers_quiescence && self.accepts_quiescence(round, commit);
+        let (round, accepts_quiescence) = match heartbeat {
+            Heartbeat::Plain(round) => (round, false),
+            Heartbeat::OffersQuiescence(round) => (round, self.accepts_quiescence(round, commit)),
+        };
         if !accepts_quiescence {
             self.unquiesce_after_round(round);
         }

@@ -15,6 +15,26 @@ pub(crate) const RESTARTED_REASON: &[u8] = b"restarted";
 /// The addressee of a `Prepare` that is repeated without its work. Incarnations start at 1.
 pub(crate) const NO_INCARNATION: Boot = Boot(0);
 
+/// What a [`Message::Prepare`] means to one of its participants.
+pub(crate) enum PreparePurpose {
+    Work {
+        addressed_boot: Boot,
+    },
+    /// Repeats an earlier `Prepare` without its work, to find out whether that was lost.
+    Reminder,
+}
+
+impl PreparePurpose {
+    /// `None` if `node` is not a participant.
+    #[inline]
+    pub(crate) fn decode(participants: &[(NodeId, Boot)], node: NodeId) -> Option<Self> {
+        Some(match participants.iter().find(|(participant, _)| *participant == node)?.1 {
+            NO_INCARNATION => Self::Reminder,
+            addressed_boot => Self::Work { addressed_boot },
+        })
+    }
+}
+
 /// A participant's vote.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Ballot {

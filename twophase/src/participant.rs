@@ -4,7 +4,7 @@ use crate::{
     Ballot, Message, Presumption, Record, Timer, TwoPhase,
     coordinator::transaction_lower_bound,
     extensions::garbage::OldestRecord,
-    message::{BUSY_REASON, NO_INCARNATION},
+    message::{BUSY_REASON, PreparePurpose},
     participant_state::{InDoubtState, Participant, ParticipantTransaction, RedoEntry, State},
     record::{is_read_only, read_only_redo, resource_redo},
 };
@@ -45,9 +45,7 @@ impl TwoPhase {
                 ),
             };
         }
-        let own_id = self.config.node();
-        let Some((_, addressed_boot)) = participants.iter().find(|(node, _)| *node == own_id)
-        else {
+        let Some(purpose) = PreparePurpose::decode(&participants, self.config.node()) else {
             self.counters.refused.foreign_transactions += 1;
             return;
         };
@@ -55,12 +53,16 @@ impl TwoPhase {
             // A late `Prepare`: the coordinator has already forgotten the transaction.
             return;
         }
-        if *addressed_boot == NO_INCARNATION
-            || (*addressed_boot != self.boot && !planted!(self.config, LatePrepare))
-        {
-            // The request is addressed to another incarnation, and this one may have forgotten what
-            // that one did with the transaction. Announce the current incarnation instead of
-            // voting. The coordinator then sends the work again.
+        let needs_work_again = match purpose {
+            PreparePurpose::Reminder => true,
+            // This incarnation may have forgotten what another one did with the transaction.
+            PreparePurpose::Work { addressed_boot } => {
+                addressed_boot != self.boot && !planted!(self.config, LatePrepare)
+            }
+        };
+        if needs_work_again {
+            // Announce the current incarnation instead of voting. The coordinator then sends the
+            // work again.
             let boot = self.boot;
             return self.send_or_queue_local(
                 transaction.coordinator,

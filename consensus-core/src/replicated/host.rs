@@ -8,6 +8,7 @@ use super::{
     compaction::SnapshotPoint,
     inner::{FnMapping, NestedProtocol},
     log::Log,
+    message::SnapshotPart,
     pieces::{PendingSnapshot, SnapshotAssembler},
     room::Rewrite,
     run::Role,
@@ -376,7 +377,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             }
             Message::ToHosted(message) => self.step_hosted(now, Input::Receive { from, message }),
             Message::Snapshot { manifest, at: offset, part } => {
-                self.on_snapshot_part(from, manifest, offset, &part, effects);
+                self.on_snapshot_part(from, manifest, offset, SnapshotPart::decode(&part), effects);
             }
             Message::SnapshotWanted { id, at: offset } => {
                 self.on_part_request(from, id, offset, effects)

@@ -45,6 +45,20 @@ pub enum Message<G, O> {
     },
 }
 
+/// What the part of a [`Message::Snapshot`] means, unless it is an [envelope](Message::envelope).
+#[derive(Clone, Copy)]
+pub(super) enum SnapshotPart<'a> {
+    Data(&'a [u8]),
+    /// Asks how many bytes have arrived.
+    Inquiry,
+}
+
+impl<'a> SnapshotPart<'a> {
+    pub(super) const fn decode(part: &'a [u8]) -> Self {
+        if part.is_empty() { Self::Inquiry } else { Self::Data(part) }
+    }
+}
+
 /// A record of the group's replica, `G`, of the machine's own node, `O`, or of the machine itself.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Record<G, O> {

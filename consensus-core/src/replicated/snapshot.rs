@@ -13,6 +13,7 @@ use super::{
     Message, Timer,
     host::{Host, LogAlgorithm},
     log::Log,
+    message::SnapshotPart,
     pieces::{FollowUp, PendingSnapshot},
     rope::Rope,
 };
@@ -250,15 +251,21 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         from: NodeId,
         manifest: Box<Manifest>,
         offset: u64,
-        part: &[u8],
+        part: SnapshotPart<'_>,
         effects: &mut Effects<Self>,
     ) {
         let (id, snapshot_bytes) = (manifest.id, manifest.size);
         let is_already_covered =
             manifest.index <= self.applied_index || self.is_writing_snapshot(id);
-        if part.is_empty() && (is_already_covered || self.stored_snapshot(id).is_some()) {
-            effects.send(from, Message::SnapshotWanted { id, at: snapshot_bytes });
-        }
+        let part = match part {
+            SnapshotPart::Data(bytes) => bytes,
+            SnapshotPart::Inquiry => {
+                if is_already_covered || self.stored_snapshot(id).is_some() {
+                    effects.send(from, Message::SnapshotWanted { id, at: snapshot_bytes });
+                }
+                &[]
+            }
+        };
         if is_already_covered {
             return;
         }

@@ -78,6 +78,22 @@ pub struct Record<G, C> {
 /// incarnation, so the host replies at once with its own. Both messages overtake queued payloads.
 pub(super) const ROUTE_PROBE_ID: u64 = u64::MAX;
 
+/// What a [`Message::Answer`] responds to.
+pub(super) enum AnswerTo {
+    Request { id: u64, body: Option<Bytes> },
+    RouteProbe,
+}
+
+impl AnswerTo {
+    #[inline]
+    pub(super) fn decode(id: u64, body: Option<Bytes>) -> Self {
+        match (id, body) {
+            (ROUTE_PROBE_ID, None) => Self::RouteProbe,
+            (id, body) => Self::Request { id, body },
+        }
+    }
+}
+
 const VERSION: u8 = 1;
 /// The first byte of a relayed message.
 const KIND_RELAYED: u8 = 5;

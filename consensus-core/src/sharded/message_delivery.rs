@@ -3,7 +3,7 @@
 use super::{
     CommitAlgorithm, Event, Message, Sharded,
     machine::NO_RECORD,
-    message::ROUTE_PROBE_ID,
+    message::{AnswerTo, ROUTE_PROBE_ID},
     route::{Delivery, Route},
 };
 use crate::{
@@ -158,7 +158,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
             Message::Answer { shard, run: incarnation, id, body } => {
                 if self.config.placement.has_replica(sender_machine, shard) {
                     self.on_shard_heard(now, shard, incarnation, sender_machine);
-                    if id != ROUTE_PROBE_ID || body.is_some() {
+                    if let AnswerTo::Request { id, body } = AnswerTo::decode(id, body) {
                         effects.emit_early(Event::Answered { id, body }, NO_RECORD);
                     }
                 }

@@ -6,11 +6,6 @@
 //! needs more than half of the nodes in one of the phases, so a single misconfigured node never
 //! leads and never becomes ready.
 //!
-//! | sender | receiver runs the first release | receiver runs this release |
-//! |---|---|---|
-//! | first release | responds | responds: the heartbeat has no settings |
-//! | this release | responds: the settings count as part of the round | responds if the settings match |
-//!
 //! Each of the two nodes names the other in the warning that its driver shows.
 //!
 //! This check does not detect a rolling change, because the nodes with the new settings agree with
@@ -39,27 +34,37 @@ pub(crate) const fn round_number(round: u64) -> u64 {
     round & ((1 << ALPHA_SHIFT) - 1)
 }
 
-/// Extracts a quorum size from a round. Zero encodes the default, a majority.
-const fn decode_quorum_size(round: u64, shift: u32) -> Option<usize> {
-    match round >> shift & FIELD_MASK {
-        0 => None,
-        size => Some(size as usize),
+/// The settings in a heartbeat's round.
+#[derive(Clone, Copy)]
+pub(crate) struct Settings {
+    /// Of phases 1 and 2. `None` is the default, a majority.
+    quorum_sizes: (Option<usize>, Option<usize>),
+    alpha_hash: u64,
+}
+
+impl Settings {
+    pub(crate) fn decode(round: u64) -> Option<Self> {
+        let field = |shift: u32| round >> shift & FIELD_MASK;
+        let size = |shift| Some(field(shift) as usize).filter(|size| *size > 0);
+        (round & HAS_SETTINGS != 0).then(|| Self {
+            quorum_sizes: (size(PHASE1_SHIFT), size(PHASE2_SHIFT)),
+            alpha_hash: field(ALPHA_SHIFT),
+        })
     }
 }
 
-/// Extracts the seven-bit hash of α from a round.
-const fn decode_alpha_hash(round: u64) -> u64 {
-    round >> ALPHA_SHIFT & FIELD_MASK
-}
-
 impl Options {
+    /// A hash of α in seven bits.
+    const fn alpha_hash(&self) -> u64 {
+        self.alpha.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - 7)
+    }
+
     /// Encodes this node's settings into `round`.
     fn encode_into_round(&self, round: u64) -> u64 {
         let encode_size = |size: Option<usize>| size.map_or(0, |size| size as u64 & FIELD_MASK);
-        let alpha_hash = self.alpha.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - 7);
         let quorum_size_bits =
             encode_size(self.phase1) << PHASE1_SHIFT | encode_size(self.phase2) << PHASE2_SHIFT;
-        round | HAS_SETTINGS | quorum_size_bits | alpha_hash << ALPHA_SHIFT
+        round | HAS_SETTINGS | quorum_size_bits | self.alpha_hash() << ALPHA_SHIFT
     }
 }
 
@@ -72,8 +77,8 @@ impl MultiPaxos {
 
     /// Records and returns whether the sender's settings match this node's. A heartbeat without
     /// settings matches.
-    pub(crate) fn compare_settings(&mut self, from: NodeId, round: u64) -> bool {
-        let settings_match = round & HAS_SETTINGS == 0 || self.has_settings_of(round);
+    pub(crate) fn compare_settings(&mut self, from: NodeId, settings: Option<Settings>) -> bool {
+        let settings_match = settings.is_none_or(|settings| self.has_settings_of(settings));
         let mismatched_peers = &mut self.heartbeats.mismatched_peers;
         if settings_match {
             mismatched_peers.remove(&from);
@@ -83,13 +88,12 @@ impl MultiPaxos {
         settings_match
     }
 
-    fn has_settings_of(&self, round: u64) -> bool {
+    fn has_settings_of(&self, peer: Settings) -> bool {
         let options = &self.config.options;
-        if decode_alpha_hash(options.encode_into_round(0)) != decode_alpha_hash(round) {
+        if options.alpha_hash() != peer.alpha_hash {
             return false;
         }
-        let peer_sizes =
-            (decode_quorum_size(round, PHASE1_SHIFT), decode_quorum_size(round, PHASE2_SHIFT));
+        let peer_sizes = peer.quorum_sizes;
         let own_sizes = (options.phase1, options.phase2);
         // One node may configure a majority explicitly while the other uses the default.
         own_sizes == peer_sizes

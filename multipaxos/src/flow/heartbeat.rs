@@ -19,9 +19,9 @@
 //! ```
 
 use crate::{
-    extensions::{group::MembershipHistory, settings_check},
+    extensions::group::MembershipHistory,
     flow::candidate_watch::{CandidateWatch, DuelBackoff},
-    message::Message,
+    message::{Heartbeat, HeartbeatResponse, Message},
     node::{MultiPaxos, Role, Timer},
 };
 use alloc::{collections::BTreeSet, vec::Vec};
@@ -324,14 +324,19 @@ impl MultiPaxos {
         }
     }
 
-    pub(crate) fn on_heartbeat(&mut self, from: NodeId, round: u64, effects: &mut Effects<Self>) {
-        if !self.compare_settings(from, round) {
-            return;
-        }
+    pub(crate) fn on_heartbeat(
+        &mut self,
+        from: NodeId,
+        heartbeat: Heartbeat,
+        effects: &mut Effects<Self>,
+    ) {
         self.note_unlisted(from);
-        let (offers_quiescence, round) =
-            (rest::is_offer(round), settings_check::round_number(round));
-        let accepts_offer = offers_quiescence && self.accepts_quiescence(from, round, effects);
+        let (round, accepts_offer) = match heartbeat {
+            Heartbeat::Plain(round) => (round, false),
+            Heartbeat::OffersQuiescence(round) => {
+                (round, self.accepts_quiescence(from, round, effects))
+            }
+        };
         if !accepts_offer {
             self.unquiesce_after_round(from, round, effects);
             self.unquiesce_if_leader_is_missed(from, effects);
@@ -372,13 +377,15 @@ impl MultiPaxos {
     pub(crate) fn on_alive(
         &mut self,
         from: NodeId,
-        round: u64,
+        response: HeartbeatResponse,
         (peer_promise, peer_leader): (Ballot, Ballot),
         peer_chosen: Index,
         effects: &mut Effects<Self>,
     ) {
-        let (accepts_quiescence, round) =
-            (rest::is_acceptance(round), settings_check::round_number(round));
+        let (round, accepts_quiescence) = match response {
+            HeartbeatResponse::Plain(round) => (round, false),
+            HeartbeatResponse::AcceptsQuiescence(round) => (round, true),
+        };
         let current_round = self.heartbeats.round;
         let are_ballots_valid = [peer_promise, peer_leader]
             .iter()

@@ -17,7 +17,7 @@
 
 use crate::{
     flow::progress::Progress,
-    message::Message,
+    message::{HeartbeatResponse, Message, UNPROMPTED_ROUND},
     node::{Raft, Role, Timer},
 };
 use consensus_core::{
@@ -80,11 +80,11 @@ impl Raft {
         let is_current_term = message.term() == self.term;
         match &mut self.role {
             Role::Leader(leader) => {
-                // Late heartbeat responses do not wake the leader. Round 0 does: a woken follower
-                // sends it.
-                let is_heartbeat_response =
-                    matches!(message, Message::Heard { round, .. } if *round > 0);
-                if is_current_term && is_heartbeat_response {
+                // Late heartbeat responses do not wake the leader, but a woken follower does.
+                if is_current_term
+                    && let Message::Heard { round, .. } = message
+                    && !matches!(HeartbeatResponse::decode(*round), HeartbeatResponse::Unprompted)
+                {
                     return;
                 }
                 leader.quiescence.interrupt();
@@ -299,7 +299,7 @@ impl Raft {
             return false;
         }
         if let Some(leader) = self.leader.filter(|_| notify_leader) {
-            self.respond_to_heartbeat(leader, 0, effects);
+            self.respond_to_heartbeat(leader, UNPROMPTED_ROUND, effects);
         }
         self.has_recent_leader = true;
         self.reset_election_timeout(effects);

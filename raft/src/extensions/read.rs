@@ -7,14 +7,13 @@
 //! reads and extends no lease.
 
 use crate::{
-    message::Message,
+    message::{HeartbeatResponse, Message, UNPROMPTED_ROUND},
     node::{Raft, Role, Timer},
 };
 use alloc::{collections::VecDeque, vec::Vec};
 use consensus_core::{
     Boot, Early, Effects, Index, NodeId, Time, Token,
     contract::replicated_log::{Event, Reason},
-    rest,
 };
 
 /// The origin of a read.
@@ -172,8 +171,8 @@ impl Raft {
         if let Role::Leader(leader) = &self.role
             && planted!(leader.reads.requests_count_as_heartbeats)
         {
-            let round = leader.reads.round;
-            self.on_heartbeat_response(now, from, round, effects);
+            let response = HeartbeatResponse::Plain(leader.reads.round);
+            self.on_heartbeat_response(now, from, response, effects);
         }
         self.serve_or_queue_read(now, ReadOrigin::Peer(from, boot, number), effects);
     }
@@ -226,7 +225,7 @@ impl Raft {
         &mut self,
         now: Time,
         from: NodeId,
-        round: u64,
+        response: HeartbeatResponse,
         effects: &mut Effects<Self>,
     ) {
         let Role::Leader(leader) = &mut self.role else {
@@ -235,7 +234,11 @@ impl Raft {
         let Some(progress) = leader.progress.iter_mut().find(|p| p.peer == from) else {
             return;
         };
-        let (accepts_quiescence, round) = (rest::is_acceptance(round), rest::number(round));
+        let (round, accepts_quiescence) = match response {
+            HeartbeatResponse::Plain(round) => (round, false),
+            HeartbeatResponse::AcceptsQuiescence(round) => (round, true),
+            HeartbeatResponse::Unprompted => (UNPROMPTED_ROUND, false),
+        };
         progress.active = true;
         // Responses may be reordered, and a faulty peer must not confirm a future round.
         progress.acked_round = progress.acked_round.max(round.min(leader.reads.round));

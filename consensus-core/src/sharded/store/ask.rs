@@ -2,7 +2,7 @@
 
 use super::{Item, Step};
 use crate::{
-    Boot, ClientId, Index, NodeId, Sequence, codec,
+    Boot, ClientId, Index, NodeId, Sequence, Wire as _, codec,
     contract::{
         atomic_commit::Transaction,
         replicated_log::{MemberChange, Membership},
@@ -17,8 +17,7 @@ pub(super) type Generation = (Boot, u64);
 /// A request to a shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum ShardRequest {
-    /// Reads the current values of these keys. Without keys this is a probe, to which a host
-    /// replies with [`Reply::Working`] since release 0.1.4.
+    /// Reads the current values of these keys. Without keys this is [`Asked::LossProbe`].
     Read { keys: Vec<Bytes> },
     /// Fetches the values that `transaction`, which has committed, read under its locks.
     Seen { transaction: Transaction, keys: Vec<Bytes> },
@@ -58,6 +57,23 @@ codec! {
         5 since 1 Log => Change { since, change },
         6 since 1 Log => Scan { cut, after, bytes },
         7 since 1 Log => ReadWithGeneration { keys },
+    }
+}
+
+/// What the body of an `Ask` means.
+pub(super) enum Asked {
+    Request(ShardRequest),
+    /// Asks for [`Reply::Working`], which shows whether earlier requests were lost.
+    LossProbe,
+}
+
+impl Asked {
+    #[inline]
+    pub(super) fn decode(body: Bytes) -> Option<Self> {
+        Some(match ShardRequest::decode(body).ok()? {
+            ShardRequest::Read { keys } if keys.is_empty() => Self::LossProbe,
+            request => Self::Request(request),
+        })
     }
 }
 

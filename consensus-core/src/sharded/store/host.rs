@@ -4,13 +4,13 @@ mod calls;
 
 use super::{
     Item, Limits, Step, Store,
-    ask::{Reply, ShardRequest},
+    ask::{Asked, Reply, ShardRequest},
     refusal,
     resource::{Work, decode},
     shard_of,
 };
 use crate::{
-    Boot, ClientId, NodeId, Sequence, Time, Token, Wire as _,
+    Boot, ClientId, NodeId, Sequence, Time, Token,
     bank::accounts::{Resource as _, Votes},
     contract::atomic_commit::{self, AbortReason, Event, Kept, Outcome, Transaction, Vote},
     kv,
@@ -193,25 +193,30 @@ impl HostedShard {
         body: Bytes,
         requests: &mut Vec<Request>,
     ) {
-        match ShardRequest::decode(body) {
-            Ok(request) if self.is_misrouted(&request) => {
+        let request = match Asked::decode(body) {
+            Some(Asked::Request(request)) => request,
+            Some(Asked::LossProbe) => {
+                let reply = Reply::working(self.pending_request_ids(requester.machine));
+                return self.reply(requester, &reply, requests);
+            }
+            // No machine of this version sends an undecodable request.
+            None => return,
+        };
+        match request {
+            _ if self.is_misrouted(&request) => {
                 let reason = Bytes::from_static(refusal::WRONG_SHARD);
                 self.reply(requester, &Reply::Refused { reason }, requests);
             }
-            Ok(ShardRequest::Read { keys }) if keys.is_empty() => {
-                let reply = Reply::working(self.pending_request_ids(requester.machine));
-                self.reply(requester, &reply, requests);
-            }
-            Ok(ShardRequest::Read { keys }) => {
+            ShardRequest::Read { keys } => {
                 self.begin_read(requester, keys, ReadKind::Current, requests);
             }
-            Ok(ShardRequest::ReadWithGeneration { keys }) => {
+            ShardRequest::ReadWithGeneration { keys } => {
                 self.begin_read(requester, keys, ReadKind::CurrentWithGeneration, requests);
             }
-            Ok(ShardRequest::Seen { transaction, keys }) => {
+            ShardRequest::Seen { transaction, keys } => {
                 self.begin_read(requester, keys, ReadKind::LockedBy(transaction), requests);
             }
-            Ok(ShardRequest::Scan { cut, after: after_key, bytes: page_bytes_max }) => {
+            ShardRequest::Scan { cut, after: after_key, bytes: page_bytes_max } => {
                 let page_bytes_max = self.read_bytes_max.min(page_bytes_max as usize);
                 let scan = PageRequest { requester, cut, after_key, page_bytes_max };
                 // Confirm leadership first. A new leader does not hold the shard for this cut, and
@@ -219,18 +224,16 @@ impl HostedShard {
                 let token = self.confirm_leadership(requests);
                 self.scans.insert(token, scan);
             }
-            Ok(ShardRequest::Members {}) => self.read_membership(requester, requests),
-            Ok(ShardRequest::Change { since: expected_index, change }) => {
+            ShardRequest::Members {} => self.read_membership(requester, requests),
+            ShardRequest::Change { since: expected_index, change } => {
                 let (shard, change) = (self.shard, Box::new(change));
                 requests.push(Request::ChangeMembers { shard, since: expected_index, change });
                 self.read_membership(requester, requests);
             }
-            Ok(request) => match &mut self.awaiting_recovery {
+            request => match &mut self.awaiting_recovery {
                 Some(awaiting_recovery) => awaiting_recovery.push((requester, request)),
                 None => self.coordinate(requester, request, requests),
             },
-            // No machine of this version sends an undecodable request.
-            Err(_) => {}
         }
     }
 
