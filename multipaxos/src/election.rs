@@ -148,6 +148,7 @@ impl MultiPaxos {
         ballot <= self.promised || !self.lease_forbids_promise(now, ballot, released_ballot)
     }
 
+    /// Phase 1b: promises `ballot`, unless a higher one is promised [Lamport01 §2.2].
     pub(crate) fn on_prepare(
         &mut self,
         from: NodeId,
@@ -400,6 +401,8 @@ impl MultiPaxos {
         }
     }
 
+    /// The election rule: a candidate leads once a phase 1 quorum has promised its ballot and
+    /// reported its acceptances [Lamport01 §3]. `Promises::is_quorum` counts the promises.
     pub(crate) fn become_leader_if_elected(&mut self, effects: &mut Effects<Self>) {
         let node = self.config.node;
         let own_promise = self.promise_record.is_durable().then_some(node);

@@ -13,17 +13,19 @@
 //!
 //! # The paper's rules in the code
 //!
+//! `docs/papers.md` resolves the citations.
+//!
 //! | rule | file in `src/` | functions |
 //! |---|---|---|
 //! | A node that reaches a quorum campaigns if it sees no leader [Ng23 §5] | `flow/heartbeat.rs` | `check_leader`, `on_campaign_due` |
 //! | Phase 1a, once for all slots: the candidate picks a higher ballot [Lamport01 §3] | `election.rs` | `campaign` |
 //! | Phase 1b: an acceptor promises unless it has promised a higher ballot, and reports its acceptances | `election.rs` | `on_prepare`, `send_promise` |
-//! | **Election**: a candidate with the promises of a phase 1 quorum becomes leader | `election.rs` | `on_promise`, `become_leader_if_elected` |
+//! | **Election**: a candidate with the promises of a phase 1 quorum becomes leader | `election.rs` | `become_leader_if_elected`, `on_promise` |
 //! | P2c: each slot takes the value of the highest reported ballot [Lamport01 §2.2] | `promises.rs` | `merge` |
 //! | The new leader proposes those values again, and fills the gaps with no-ops | `leader.rs` | `recover_slots` |
 //! | Phase 2a: the leader proposes commands in the next slots | `leader.rs` | `accept_proposed`, `replicate` |
 //! | Phase 2b: an acceptor accepts unless it has promised a higher ballot | `acceptor.rs` | `accepts_leader`, `on_accept` |
-//! | **Commit**: a slot is chosen once a phase 2 quorum has accepted it under the leader's ballot | `leader.rs` | `on_accepted`, `advance_chosen` |
+//! | **Commit**: a slot is chosen once a phase 2 quorum has accepted it under the leader's ballot | `leader.rs` | `advance_chosen`, `on_accepted` |
 //! | A replica executes chosen slots in order, and fetches those that it lacks | `replica.rs` | `deliver_chosen`, `fetch_missing` |
 //! | A restarted acceptor remembers its promise and its acceptances | `recovery.rs` | `replay` |
 //! | A membership change takes effect α slots later [Lamport01 §3] | `extensions/reconfigure.rs` | `change_members`, `proposal_limit` |

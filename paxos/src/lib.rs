@@ -13,6 +13,8 @@
 //!
 //! # The paper's rules in the code
 //!
+//! `docs/papers.md` resolves the citations.
+//!
 //! | rule | file in `src/` | functions |
 //! |---|---|---|
 //! | **Election** (phase 1a): there is no leader; a proposer picks a higher ballot and asks for promises [Lamport01 §2.2] | `proposer.rs` | `start_phase1` |

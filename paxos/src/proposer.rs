@@ -407,6 +407,8 @@ impl Paxos {
         }
     }
 
+    /// The commit rule: a value is chosen once a phase 2 quorum has accepted it under one ballot
+    /// [Lamport01 §2.2].
     pub(crate) fn on_accepted(
         &mut self,
         from: NodeId,

@@ -294,6 +294,8 @@ impl Raft {
         effects.send(to, Message::Vote { term: self.term, granted: false, pre: is_pre_vote });
     }
 
+    /// The election rule: grants at most one vote per term, and only to a candidate whose log is at
+    /// least as up to date as this node's [Ongaro14 §3.4, §3.6.1].
     pub(crate) fn on_request_vote(
         &mut self,
         from: NodeId,

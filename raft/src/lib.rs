@@ -13,6 +13,10 @@
 //!
 //! # The paper's rules in the code
 //!
+//! `docs/papers.md` resolves the citations. The paper's AppendEntries is [`Message::Append`] or,
+//! without entries, [`Message::Heartbeat`]. Its `nextIndex` and `matchIndex` are `next` and `matched`
+//! in `flow/progress.rs`.
+//!
 //! | rule | file in `src/` | functions |
 //! |---|---|---|
 //! | A follower that hears no leader starts a new term and asks for votes [Ongaro14 §3.4] | `election.rs` | `on_election_timeout`, `campaign` |

@@ -295,7 +295,8 @@ impl ThreePhase {
         self.send_phase_message(transaction, effects);
     }
 
-    /// Counts an acknowledgement of this coordinator's own pre-commit.
+    /// The commit rule: commits once all sites (classic) or a majority (quorum) have acknowledged
+    /// this coordinator's own pre-commit.
     pub(crate) fn on_pre_commit_ack(
         &mut self,
         from: NodeId,

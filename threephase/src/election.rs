@@ -66,6 +66,8 @@ impl ParticipantTransaction {
 
 // The candidate.
 impl ThreePhase {
+    /// Starts an election: persists a round above all that this site knows, and asks the other sites
+    /// for their states \[KeidarDolev98\].
     pub(crate) fn campaign(&mut self, transaction: Transaction, effects: &mut Effects<Self>) {
         let own_id = self.config.node();
         let Some(participation) = self.participant.transactions.get_mut(&transaction) else {
@@ -370,6 +372,8 @@ impl ThreePhase {
 
 // Responding to a candidate.
 impl ThreePhase {
+    /// The election rule: a site in doubt joins the candidate's round and reports its state, unless
+    /// it has joined a higher round. A site that knows the outcome responds with that instead.
     pub(crate) fn on_elect(
         &mut self,
         from: NodeId,

@@ -15,6 +15,8 @@
 //!
 //! # The paper's rules in the code
 //!
+//! `docs/papers.md` resolves the citations.
+//!
 //! | rule | file in `src/` | functions |
 //! |---|---|---|
 //! | The coordinator asks every participant to vote, and pre-commits if all vote yes \[Skeen81\] | `coordinator.rs` | `send_can_commit`, `on_vote`, `pre_commit` |

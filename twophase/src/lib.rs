@@ -14,6 +14,8 @@
 //!
 //! # The paper's rules in the code
 //!
+//! `docs/papers.md` resolves the citations.
+//!
 //! | rule | file in `src/` | functions |
 //! |---|---|---|
 //! | **Election**: there is none; the configured coordinator asks every participant to prepare \[Gray78\] | `coordinator/first_phase.rs` | `on_begin`, `send_prepares` |

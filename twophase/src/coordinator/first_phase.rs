@@ -199,6 +199,7 @@ impl TwoPhase {
         self.on_hello(from, boot, effects);
     }
 
+    /// The commit rule: aborts at the first no, and commits once no vote is missing \[Gray78\].
     pub(super) fn count_vote(
         &mut self,
         from: NodeId,
