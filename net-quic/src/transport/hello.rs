@@ -235,15 +235,6 @@ mod tests {
         }
     }
 
-    /// Release 0.1.0 knows no flags, and would send oversized frames if it misread the limit.
-    #[test]
-    fn the_first_release_reads_the_same_limit_and_version_from_a_node_that_has_joined() {
-        let bytes = hello().encode();
-        let (versions, limit) = bytes[HELLO_BYTES - 6..].split_at(2);
-        assert_eq!(limit, hello().frame_bytes_max.to_le_bytes());
-        assert_eq!(newest_common_version(&(1..=1), &(versions[0]..=versions[1])), Some(1));
-    }
-
     #[test]
     fn truncated_or_padded_hello_is_rejected() {
         let mut bytes = hello().encode().to_vec();

@@ -109,7 +109,9 @@ pub(crate) async fn run(
             None => Ok(Arc::default()),
         };
     };
-    let close_reason = record_conflict(shared, peer.node, description);
+    let close_reason =
+        CloseReason::new(Counter::StaleBoot, format!("{description}. {CONFLICT_ADVICE}"));
+    witness.set_conflict(peer.node, description);
     witness.record_verdict(peer.node, &received);
     if let Some(evidence) = received.objection()
         && witness.must_stop(peer.node, &sent, &received)
@@ -121,13 +123,6 @@ pub(crate) async fn run(
     let _ = timeout(deadline, established.send.stopped()).await;
     close_reason.close_connection(connection);
     Err(close_reason)
-}
-
-/// Keeps `description` for readiness, and returns the reason for the log and for the peer.
-fn record_conflict(shared: &Shared, peer: NodeId, description: String) -> CloseReason {
-    let reason = CloseReason::new(Counter::StaleBoot, format!("{description}. {CONFLICT_ADVICE}"));
-    shared.witness.set_conflict(peer, description);
-    reason
 }
 
 fn check_not_stopped(shared: &Shared) -> Result<(), CloseReason> {
@@ -258,7 +253,9 @@ fn describe_conflict(
                 _ => None,
             };
         }
-        (None, Some(evidence)) => return Some(describe_accusation(peer, evidence)),
+        (None, Some(evidence)) => {
+            format!("node {peer} takes this node for an old copy: {}", evidence.escape_debug())
+        }
         (Some(evidence), None) => format!(
             "node {peer} at {address} seems to run on an old copy of its data directory: {evidence}"
         ),
@@ -277,11 +274,6 @@ fn describe_fork(node: NodeId, peer: NodeId, forked_node: NodeId) -> String {
         node.min(peer),
         node.max(peer)
     )
-}
-
-fn describe_accusation(peer: NodeId, evidence: &str) -> String {
-    let evidence = evidence.escape_debug();
-    format!("node {peer} takes this node for an old copy: {evidence}")
 }
 
 fn describe_withholding(accused: NodeId, peer: NodeId, accuser: NodeId) -> String {
