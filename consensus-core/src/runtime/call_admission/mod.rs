@@ -120,7 +120,9 @@ impl CallAdmission {
     #[inline]
     fn verdict_for(&mut self, now: Time, source: u64, timeout: Duration) -> Verdict {
         if self.held_count == 0 && self.window.has_room() {
-            let is_late = now < self.contended_until && timeout <= self.window.latency();
+            // Without an open call, nothing would correct a latency that has passed.
+            let is_contended = now < self.contended_until && self.has_open_calls();
+            let is_late = is_contended && timeout <= self.window.latency();
             return if is_late { Verdict::Reject } else { Verdict::Admit };
         }
         self.window.on_full();
@@ -260,6 +262,7 @@ impl CallAdmission {
     /// Ends a batch of calls to [`on_ended`](Self::on_ended). `conflict_count` is the service's
     /// [total](crate::service::Service::conflict_count), and `round_trip` the longest to a peer.
     pub(super) fn on_batch_ended(&mut self, now: Time, conflict_count: u64, round_trip: Duration) {
-        self.window.adjust(now, conflict_count, round_trip);
+        let is_idle = self.held_count == 0 && !self.has_open_calls();
+        self.window.adjust(now, is_idle, conflict_count, round_trip);
     }
 }

@@ -24,6 +24,8 @@ struct Path {
     slow_from: Time,
     /// The part of `delay` that the node knows from its transport.
     round_trip: Duration,
+    /// Whether calls take one to seven times the delay, like transactions over more or fewer shards.
+    has_unequal_calls: bool,
 }
 
 const INSTANT: Path = Path {
@@ -32,6 +34,7 @@ const INSTANT: Path = Path {
     stall: Duration::ZERO,
     slow_from: Time::ZERO,
     round_trip: Duration::ZERO,
+    has_unequal_calls: false,
 };
 
 /// Callers in a closed loop.
@@ -97,7 +100,7 @@ fn simulate(
     let mut pausing_callers = Vec::new();
     let mut completions = BTreeSet::<(Time, usize)>::new();
     let mut busy_until = Time::ZERO;
-    let mut locks_met = 0;
+    let (mut locks_met, mut started_count) = (0, 0);
     let body = Bytes::from(vec![0; body_bytes]);
     for now in (0..seconds * 1_000).map(|millis| Time::ZERO + millis * MS) {
         if now == Time::ZERO + (seconds - 10) * SECOND {
@@ -125,7 +128,8 @@ fn simulate(
             admission.on_admitted(now, id, body_bytes);
             busy_until = busy_until.max(now) + work;
             let done_at = if work.is_zero() { now } else { busy_until };
-            let done_at = done_at + delay;
+            started_count += u32::from(path.has_unequal_calls);
+            let done_at = done_at + delay * (1 + started_count % 7);
             let phase = Duration::from_millis(done_at.since(Time::ZERO).as_millis() as u64 % 3_000);
             completions.insert((done_at + stall.saturating_sub(phase), id.0 as usize));
         };
@@ -243,6 +247,27 @@ fn a_window_that_completes_at_once_is_refilled_in_parts() {
 }
 
 #[test]
+fn the_latency_of_a_past_outage_rejects_no_calls() {
+    let mut admission = CallAdmission::new(BusyWindows::default());
+    let mut now = Time::ZERO;
+    let judge = |admission: &mut CallAdmission, now| admission.judge(now, 0, now + SECOND);
+    let mut serve = |admission: &mut CallAdmission, call_count, latency| {
+        (0..call_count).for_each(|id| admission.on_admitted(now, CallId(id), 8_000));
+        now = now + latency;
+        admission.on_ended(now, CallId(0), true);
+        admission.on_batch_ended(now, 0, MS);
+        let verdict_beside_others = judge(admission, now);
+        (1..call_count).for_each(|id| admission.on_ended(now, CallId(id), true));
+        admission.on_batch_ended(now, 0, MS);
+        (verdict_beside_others, judge(admission, now))
+    };
+    assert_eq!(serve(&mut admission, 8, 5 * SECOND), (Verdict::Reject, Verdict::Admit));
+    serve(&mut admission, 1, 100 * MS);
+    serve(&mut admission, 1, 100 * MS);
+    assert_eq!(serve(&mut admission, 2, 100 * MS), (Verdict::Admit, Verdict::Admit));
+}
+
+#[test]
 fn calls_that_fit_their_timeout_wait_their_turn() {
     let outcome = run(&[Source { callers: 2_000, timeout: 6 * SECOND, path: FULL_LINK }], 256)[0];
     assert_eq!((outcome.rejected, outcome.late), (0, 0));
@@ -318,6 +343,18 @@ fn local_reads_do_not_make_a_long_link_look_full() {
         |callers, delay| Source { callers, timeout: 5 * SECOND, path: Path { delay, ..INSTANT } };
     let outcomes = run(&[source(2_000, 600 * MS), source(8, MS)], 256);
     assert!(outcomes[0].in_time >= 31_000 && outcomes[1].in_time >= 72_000, "{outcomes:?}");
+}
+
+#[test]
+fn calls_of_unequal_latency_are_not_throttled() {
+    for (callers, body_bytes, timeout_seconds) in [(150, 256, 5), (400, 256, 10), (900, 2_000, 5)] {
+        let path =
+            Path { delay: 300 * MS, round_trip: 300 * MS, has_unequal_calls: true, ..INSTANT };
+        let source = Source { callers, timeout: timeout_seconds * SECOND, path };
+        let outcome = run(&[source], body_bytes)[0];
+        let unthrottled = callers as u32 * 10_000 / 1_200;
+        assert!(outcome.in_time >= unthrottled / 10 * 9, "{unthrottled}: {outcome:?}");
+    }
 }
 
 #[test]

@@ -25,6 +25,8 @@ const LATENCY_ALLOWED_MIN: Duration = Duration::from_millis(50);
 /// A shorter round would measure the rate of a single batch. The latency of one round is allowed
 /// until there is a measurement, and with any timeout.
 const ROUND_MIN: Duration = Duration::from_millis(100);
+/// A round takes up to this many times as long while most open calls are still to complete.
+const ROUND_EXTENSION_MAX: u32 = 4;
 /// A call that is faster has met no queue. It may also have missed the bottleneck, like a local
 /// read, so it does not count in the latency.
 const PROMPT_LATENCY: Duration = Duration::from_millis(25);
@@ -70,8 +72,8 @@ struct Round {
     slow_latency_sum: Duration,
     /// The highest latency of a call that was [first](Charge::is_first).
     first_latency: Option<Duration>,
-    /// Whether a slow call that was admitted before the current drain has completed.
-    has_drained_call: bool,
+    /// The number of slow completed calls that were admitted before the current drain.
+    drained_count: u64,
     was_full: bool,
     exceeded_minimum: bool,
     /// The number of calls that were admitted, and the sum of their timeouts.
@@ -274,9 +276,9 @@ impl Window {
         round.completed_count += 1;
         let latency = now.since(charge.admitted_at);
         let has_met_no_queue = if latency < PROMPT_LATENCY {
-            self.latency.is_zero() && round.slow_count == 0 && !round.has_drained_call
+            self.latency.is_zero() && round.slow_count == 0 && round.drained_count == 0
         } else if self.drain.is_some_and(|drain| charge.admitted_at < drain.started_at) {
-            round.has_drained_call = true;
+            round.drained_count += 1;
             false
         } else {
             round.slow_count += 1;
@@ -294,14 +296,23 @@ impl Window {
     }
 
     /// Reconsiders the limit if a round is over. To be called after a batch of completions.
-    pub(super) fn adjust(&mut self, now: Time, conflict_count: u64, round_trip: Duration) {
+    pub(super) fn adjust(
+        &mut self,
+        now: Time,
+        is_idle: bool,
+        conflict_count: u64,
+        round_trip: Duration,
+    ) {
         if self.rate == 0.0 {
             // A long link holds more calls without a queue, and a window takes longer to grow on it.
             let link_factor = round_trip.div_duration_f64(LATENCY_ALLOWED_MIN);
             self.limit = self.limit.max(self.minimum().0 * link_factor as u64);
         }
-        let round_length = self.allowed_latency.max(ROUND_MIN);
-        if now.since(self.round.started_at) < round_length || self.round.completed_cost == 0 {
+        // A round waits for the slower calls, unless there are none.
+        let round_length = if is_idle { ROUND_MIN } else { self.allowed_latency.max(ROUND_MIN) };
+        let length_min =
+            if self.is_sample_biased() { ROUND_EXTENSION_MAX * round_length } else { round_length };
+        if now.since(self.round.started_at) < length_min || self.round.completed_cost == 0 {
             return;
         }
         self.round_trip = round_trip;
@@ -336,7 +347,7 @@ impl Window {
                 // A drain would hold back a load that the path may well carry.
                 self.adopt_base(base, None, allowance);
             }
-        } else if round.has_drained_call {
+        } else if round.drained_count > 0 {
             return;
         } else {
             self.latency = Duration::ZERO;
@@ -360,6 +371,14 @@ impl Window {
             let without_loss = allowed_latency - round_trip.min(allowed_latency / 2);
             self.limit = cost_for(without_loss / 2).min(self.limit);
         }
+    }
+
+    /// Whether the round would give too low a base: the first calls to complete are the fastest kind.
+    /// That does not matter if even they are too slow.
+    fn is_sample_biased(&self) -> bool {
+        let Round { completed_count, drained_count, slow_count, slow_latency_sum, .. } = self.round;
+        completed_count - drained_count < self.open_count as u64 / 2
+            && (self.timeout.is_zero() || slow_latency_sum <= self.latency_max() * slow_count)
     }
 
     /// Takes `base` as the latency of a path without this window's queue. A latency of
