@@ -107,6 +107,10 @@ impl CallTable {
         self.slots.len() - self.free_slots.len()
     }
 
+    pub(super) const fn latency(&self) -> Duration {
+        self.latency
+    }
+
     /// An abandoned write counts, because it must be withdrawn if the node turns out to be silent.
     pub(super) const fn expects_response(&self) -> bool {
         self.call_count() > 0 || self.abandoned_write.is_some()

@@ -229,6 +229,11 @@ impl ClientConnection {
         self.connection.rtt()
     }
 
+    /// The time from sending a recent call to its result.
+    pub(super) fn latency(&self) -> Duration {
+        self.calls().latency()
+    }
+
     /// Records that the node has served a call as leader.
     pub(crate) fn note_response(&self) {
         let elapsed_us = self.started_at.elapsed().as_micros() as u64;

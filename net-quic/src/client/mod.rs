@@ -246,10 +246,13 @@ impl Client {
         self.leader.has_epoch()
     }
 
-    /// Whether the current node has lately rejected some calls as busy, and served others.
-    pub(crate) fn is_overloaded(&self) -> bool {
-        let connection = self.current_node().and_then(|node| self.connection(node));
-        connection.is_some_and(|connection| connection.is_overloaded())
+    /// The recent latency of calls to the current node, or zero if there is no connection. `None` if the
+    /// node has lately rejected some calls as busy, and served others.
+    pub(crate) fn latency_without_overload(&self) -> Option<Duration> {
+        match self.current_node().and_then(|node| self.connection(node)) {
+            Some(connection) => (!connection.is_overloaded()).then(|| connection.latency()),
+            None => Some(Duration::ZERO),
+        }
     }
 
     /// The round-trip time to the current node, or zero if there is no connection.

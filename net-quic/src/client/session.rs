@@ -21,6 +21,8 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(700);
 /// node as soon as another leads, so a slow node can be given longer. The timeout doubles each time
 /// it expires, because resending a large command slows the node further.
 const ATTEMPT_TIMEOUT_WITH_LEADER_REPORTS: Duration = Duration::from_secs(5);
+/// Minimum attempt timeout in latencies of a recent call. A node keeps its queue below a third of the timeout.
+const ATTEMPT_LATENCIES: u32 = 8;
 /// Minimum attempt timeout in round trips. Covers client to leader, leader to followers, and their
 /// disks.
 const ATTEMPT_ROUND_TRIPS: u32 = 8;
@@ -321,12 +323,14 @@ impl Session {
                 return Err(SessionError::Unknown);
             }
             let attempt_timeout = self.attempt_timeout.unwrap_or_else(|| {
-                // An overloaded node is late, not failed, and another attempt would add to its load.
-                if self.client.receives_leader_updates() || self.client.is_overloaded() {
-                    ATTEMPT_TIMEOUT_WITH_LEADER_REPORTS
-                } else {
-                    ATTEMPT_TIMEOUT
+                if self.client.receives_leader_updates() {
+                    return ATTEMPT_TIMEOUT_WITH_LEADER_REPORTS;
                 }
+                // A slow or overloaded node has not failed, and another attempt would add to its load.
+                let latency = self.client.latency_without_overload();
+                latency
+                    .map_or(Duration::MAX, |latency| latency * ATTEMPT_LATENCIES)
+                    .clamp(ATTEMPT_TIMEOUT, ATTEMPT_TIMEOUT_WITH_LEADER_REPORTS)
             });
             let timeout = if !self.deduplicates || time_remaining <= attempt_timeout {
                 // This is the last attempt. Reading the round-trip time would lock the connection.
