@@ -138,7 +138,7 @@ impl LoadClient {
                 self.sequence += 1;
                 Question {
                     kind: Kind::Write,
-                    body: store::probe(partition, shard_count),
+                    body: store::probe(partition, shard_count, self.id.0 as u32),
                     operation: None,
                     transaction: None,
                     account: None,

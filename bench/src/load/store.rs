@@ -69,10 +69,11 @@ impl Accounts {
     }
 }
 
-/// Returns a transaction on one shard (zero-based) that touches no client's accounts.
-pub(super) fn probe(shard: usize, shard_count: u16) -> Bytes {
+/// Returns a transaction on one shard (zero-based) that touches no client's accounts. Probes pile
+/// up during an outage, and would conflict afterwards unless each had a key of its own `number`.
+pub(super) fn probe(shard: usize, shard_count: u16, number: u32) -> Bytes {
     let step = Step::Put {
-        key: non_account_key_on_shard(shard, u64::MAX, shard_count),
+        key: non_account_key_on_shard(shard, u64::MAX - u64::from(number), shard_count),
         value: Bytes::new(),
     };
     encode(&Operation::Transact { steps: vec![step] })
@@ -186,7 +187,7 @@ mod tests {
     #[test]
     fn probe_touches_only_its_shard() {
         for shard in 0..64 {
-            let Ok(Operation::Transact { steps }) = Operation::decode(probe(shard, 64)) else {
+            let Ok(Operation::Transact { steps }) = Operation::decode(probe(shard, 64, 7)) else {
                 panic!("a probe is a transaction")
             };
             assert_eq!(shard_index(steps[0].key(), 64), shard);
