@@ -10,10 +10,13 @@
 
 pub(crate) mod breakdown;
 mod histogram;
+mod timeline;
+pub(crate) mod wire;
 
 use crate::report::model::{Latency, TimelinePoint};
 use histogram::LatencyHistogram;
 use std::time::Duration;
+use timeline::Timeline;
 
 /// The measurement window of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -100,7 +103,7 @@ pub struct Recorder {
     write_times: LatencyHistogram,
     /// In an open loop, the delay caused by the clients themselves.
     lateness: LatencyHistogram,
-    second_buckets: Vec<SecondBucket>,
+    timeline: Timeline,
     counts: Counts,
     /// Operations that ended within the window, by outcome.
     ended_in_window: Counts,
@@ -110,12 +113,6 @@ pub struct Recorder {
     in_flight_ns: i128,
     /// The sum of the response times of the run's operations, with any outcome.
     occupied_ns: u128,
-}
-
-#[derive(Clone, Debug)]
-struct SecondBucket {
-    done: u64,
-    response_times: LatencyHistogram,
 }
 
 /// Number of operations by outcome.
@@ -198,7 +195,6 @@ impl Recorder {
     /// Creates an empty recorder.
     #[must_use]
     pub fn new(window: Window) -> Self {
-        let second_count = window.measured.as_nanos().div_ceil(1_000_000_000) as usize;
         let new_histogram = || LatencyHistogram::up_to(window.timeout);
         Self {
             window,
@@ -207,9 +203,7 @@ impl Recorder {
             read_times: new_histogram(),
             write_times: new_histogram(),
             lateness: new_histogram(),
-            second_buckets: (0..second_count)
-                .map(|_| SecondBucket { done: 0, response_times: new_histogram() })
-                .collect(),
+            timeline: Timeline::default(),
             counts: Counts::default(),
             ended_in_window: Counts::default(),
             in_flight_ns: 0,
@@ -248,11 +242,12 @@ impl Recorder {
         let response_time = sample.ended.saturating_sub(sample.intended);
         if self.window.contains(sample.ended) {
             self.ended_in_window.add(sample.outcome);
-            let second = &mut self.second_buckets[end.as_secs() as usize];
-            second.done += u64::from(sample.outcome == Outcome::Done);
-            if counts_in_latency {
-                second.response_times.record(response_time);
-            }
+            self.timeline.record(
+                end.as_secs() as u32,
+                sample.outcome == Outcome::Done,
+                counts_in_latency.then_some(response_time),
+                self.window.timeout,
+            );
         }
         if self.window.includes(sample.intended, sample.ended) {
             self.occupied_ns += response_time.as_nanos();
@@ -299,14 +294,22 @@ impl Recorder {
         self.read_times.merge(&other.read_times);
         self.write_times.merge(&other.write_times);
         self.lateness.merge(&other.lateness);
-        for (ours, theirs) in self.second_buckets.iter_mut().zip(&other.second_buckets) {
-            ours.done += theirs.done;
-            ours.response_times.merge(&theirs.response_times);
-        }
+        self.timeline.merge(&other.timeline);
         self.counts.merge(&other.counts);
         self.ended_in_window.merge(&other.ended_in_window);
         self.in_flight_ns += other.in_flight_ns;
         self.occupied_ns += other.occupied_ns;
+    }
+
+    /// Moves the histograms of the seconds that end before `time` from `other` into this recorder.
+    pub(crate) fn adopt_seconds(&mut self, other: &mut Self, time: Duration) {
+        let second = self.window.clamp(time).as_secs() as u32;
+        self.timeline.merge(&other.timeline.take_before(second));
+    }
+
+    /// Reduces the seconds that end before `time` to their points of the timeline.
+    pub(crate) fn close_seconds(&mut self, time: Duration) {
+        self.timeline.close_before(self.window.clamp(time).as_secs() as u32);
     }
 
     /// The figures of the run.
@@ -325,18 +328,10 @@ impl Recorder {
             writes: self.write_times.latency(),
             late: self.lateness.latency(),
             histogram: self.response_times.encode(),
-            timeline: self.timeline(),
+            timeline: self.timeline.points(measured_secs.ceil() as u32),
             in_flight: self.in_flight_ns as f64 / measured_ns,
             rate_times_latency: self.occupied_ns as f64 / measured_ns,
         }
-    }
-
-    fn timeline(&self) -> Vec<TimelinePoint> {
-        let timeline_point = |(second, bucket): (usize, &SecondBucket)| {
-            let Latency { p50, p99, max, .. } = bucket.response_times.latency().unwrap_or_default();
-            TimelinePoint { second: second as u32, operations: bucket.done, p50, p99, max }
-        };
-        self.second_buckets.iter().enumerate().map(timeline_point).collect()
     }
 }
 

@@ -97,6 +97,7 @@ impl Workload {
             put_body: kv::put(&[0; KEY_BYTES.end - KEY_BYTES.start], &value_buffer),
             value_len: self.payload,
             site: None,
+            conflicts: None,
             client,
             sequence: 0,
             rng,
@@ -113,6 +114,7 @@ pub struct Operations {
     put_body: Bytes,
     value_len: usize,
     site: Option<Box<SiteKeys>>,
+    conflicts: Option<Box<Conflicts>>,
     client: u32,
     sequence: u64,
     rng: Pcg64,
@@ -141,7 +143,39 @@ impl SiteKeys {
     }
 }
 
+/// Sends a share of a client's operations to key 0, and the others to keys that no other client uses.
+#[derive(Clone, Debug)]
+struct Conflicts {
+    client_count: u64,
+    keys_per_client: u64,
+    share: f64,
+    rng: Pcg64,
+}
+
+impl Conflicts {
+    /// The shared key, or the client's key of about the same rank, so that a skew is preserved.
+    fn place(&mut self, key: u64, client: u32) -> u64 {
+        if self.rng.random::<f64>() < self.share {
+            return 0;
+        }
+        let own_rank = key / self.client_count % self.keys_per_client;
+        1 + own_rank * self.client_count + u64::from(client)
+    }
+}
+
 impl Operations {
+    /// Makes `share` of the operations use the shared key. The other keys are divided among
+    /// `client_count` clients.
+    pub(crate) fn set_conflicts(&mut self, workload: &Workload, client_count: u32, share: f64) {
+        let client_count = u64::from(client_count);
+        self.conflicts = Some(Box::new(Conflicts {
+            client_count,
+            keys_per_client: ((workload.keys - 1) / client_count).max(1),
+            share,
+            rng: seeded_rng(workload.seed, RngStream::Conflicts, self.client),
+        }));
+    }
+
     /// Makes `share` of the operations use the keys of `site`, one of `site_count`.
     pub(crate) fn set_site(
         &mut self,
@@ -194,6 +228,8 @@ impl Iterator for Operations {
     fn next(&mut self) -> Option<Self::Item> {
         let key = self.keys.draw(&mut self.rng);
         let key = self.site.as_mut().map_or(key, |site| site.localize(key));
+        let key =
+            self.conflicts.as_mut().map_or(key, |conflicts| conflicts.place(key, self.client));
         // A share of 0 draws no random number, so that the other draws stay the same.
         if self.read_ratio > 0.0 && self.rng.random_bool(self.read_ratio) {
             self.sequence += 1;
@@ -285,6 +321,7 @@ pub(crate) enum RngStream {
     Arrivals = 2,
     Backoff = 3,
     SiteKeys = 4,
+    Conflicts = 5,
 }
 
 pub(crate) fn seeded_rng(seed: u64, stream: RngStream, worker: u32) -> Pcg64 {
@@ -398,6 +435,28 @@ mod tests {
             let uses_site_key = |(_, operation): &_| matches!(operation, Operation::Put { key, .. } if site_keys.contains(key));
             let site_key_uses = operations.take(2_000).filter(uses_site_key).count();
             assert!(expected.contains(&site_key_uses), "{site_key_uses} with {share}");
+        }
+    }
+
+    #[test]
+    fn clients_share_only_one_key_and_use_it_as_often_as_asked() {
+        let workload = Workload { keys: 50, ..Workload::default() };
+        for (share, expected_count) in [(0.0, 0..=0), (0.1, 300..=500), (1.0, 4_000..=4_000)] {
+            let mut shared_count = 0;
+            let mut owners = std::collections::BTreeMap::new();
+            for client in 0..4 {
+                let mut operations = workload.client(client).unwrap();
+                operations.set_conflicts(&workload, 4, share);
+                for (_, operation) in operations.take(1_000) {
+                    let Operation::Put { key, .. } = operation else { panic!("it only writes") };
+                    match u64::from_be_bytes(key[..].try_into().unwrap()) {
+                        0 => shared_count += 1,
+                        key => assert_eq!(*owners.entry(key).or_insert(client), client),
+                    }
+                }
+            }
+            assert!(expected_count.contains(&shared_count), "{share}: {shared_count}");
+            assert!(owners.keys().all(|key| *key < workload.keys));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use consensus_core::{quantity, sorted::SortedMap};
 use rustix::process::{Resource, getrlimit, setrlimit};
-use std::{ffi::OsString, fs, io, time::Duration};
+use std::{ffi::OsString, fs, io, path::Path, time::Duration};
 use tokio::process::Command;
 
 /// `OPEN_MAX` of macOS, where a higher soft limit may be rejected.
@@ -101,6 +101,26 @@ pub(crate) fn raise_open_files_limit() {
         // Most runs fit into the old limit, and the others report the error when they reach it.
         let _ = setrlimit(Resource::Nofile, limit);
     }
+}
+
+/// The bytes that this process can still use: the least of the free memory, the limits of its control
+/// groups and its limit on address space. `None` if the system reports none of them.
+pub(crate) fn available_memory() -> Option<u64> {
+    let read = |file: &str| fs::read_to_string(file).unwrap_or_default();
+    let meminfo = read("/proc/meminfo");
+    let free_text = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
+    let free_kibibytes =
+        free_text.and_then(|text| text.split_whitespace().next()?.parse::<u64>().ok());
+    let groups = read("/proc/self/cgroup");
+    let group = groups.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or("/");
+    let group_files = Path::new(group)
+        .ancestors()
+        .map(|group| format!("/sys/fs/cgroup{}/memory.max", group.display()))
+        .chain(["/sys/fs/cgroup/memory/memory.limit_in_bytes".to_owned()]);
+    let group_limits = group_files.filter_map(|file| read(&file).trim().parse().ok());
+    let other_limits =
+        [free_kibibytes.map(|kibibytes| kibibytes * 1024), getrlimit(Resource::As).current];
+    group_limits.chain(other_limits.into_iter().flatten()).min()
 }
 
 /// The soft limit on open files, if there is one.

@@ -1,4 +1,4 @@
-//! Ends `cargo bench` with the algorithms side by side. Measures nothing itself.
+//! Ends `cargo bench` with a summary. Alone, it first prints all saved results. Measures nothing itself.
 
 mod launcher;
 
@@ -10,7 +10,9 @@ fn main() {
         if session::is_measuring() {
             println!("Saved results, possibly of earlier runs and older code; `cargo bench` measures again:");
         }
+        // In a session, each benchmark program has printed its own tables.
+        launcher::print_tables(SystemTime::UNIX_EPOCH);
         SystemTime::UNIX_EPOCH
     });
-    launcher::print_tables(since);
+    launcher::print_summary(since);
 }

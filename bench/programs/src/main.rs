@@ -15,6 +15,7 @@ fn main() -> std::process::ExitCode {
         ("contention", contention::benches),
         ("quic_latency", quic_latency::benches),
         ("storage", storage::benches),
+        ("summary", tables::print_summary),
         ("tables", tables::print),
         ("throughput", throughput::benches),
         ("transport", transport::benches),

@@ -10,7 +10,8 @@ use criterion::{Criterion, SamplingMode, Throughput, criterion_group};
 
 const NODE_COUNTS: [u16; 3] = [3, 5, 7];
 const WINDOWS: [usize; 4] = [1, 16, 256, 4096];
-const CLIENT_COUNTS: [u32; 4] = [1, 64, 1024, 4096];
+/// Nine clients are the baseline of as many on a hot key.
+const CLIENT_COUNTS: [u32; 5] = [1, 9, 64, 1024, 4096];
 const READER_COUNTS: [u32; 3] = [1, 64, 1024];
 const CONTENDER_COUNTS: [u32; 3] = [1, 3, 9];
 

@@ -3,7 +3,7 @@
 use super::{
     Caller, Load, Participants,
     backoff::Backoff,
-    store::{self, Accounts, Transaction},
+    store::{self, Accounts, Generations, Transaction},
 };
 use crate::{
     app::{bank, kv as app},
@@ -13,7 +13,7 @@ use crate::{
 use bytes::Bytes;
 use consensus_core::{ClientId, Contract, Sequence, kv, service::Answer};
 use net_quic::Session;
-use std::{panic::AssertUnwindSafe, time::Duration};
+use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 /// One operation to send.
 pub struct Question {
@@ -70,6 +70,9 @@ pub struct LoadClient {
     contract: Contract,
     node_count: u16,
     shard_count: Option<u16>,
+    /// Present if it appends to accounts on shards, for the checker.
+    generations: Option<Arc<Generations>>,
+    key_count: u64,
     sequence: u64,
     operations: Operations,
 }
@@ -104,6 +107,8 @@ impl LoadClient {
             contract,
             node_count,
             shard_count,
+            generations: None,
+            key_count: workload.keys,
             sequence: 0,
             operations: workload.client(client_number)?,
         })
@@ -121,8 +126,23 @@ impl LoadClient {
 
     /// The next operation.
     pub fn question(&mut self) -> Question {
-        let (kind, operation) = self.operations.next().expect("a workload has no end");
+        let (kind, mut operation) = self.operations.next().expect("a workload has no end");
+        if self.generations.is_some() {
+            let (key, value) = key_number_and_value(operation);
+            let key = app::key(self.account_number(key, kind));
+            operation = match kind {
+                Kind::Write => kv::Operation::Put { key, value },
+                Kind::Read => kv::Operation::Get { key },
+            };
+        }
         self.build_request(kind, operation)
+    }
+
+    /// The number of the accounts that an operation on this key of the workload uses.
+    fn account_number(&self, key: u64, kind: Kind) -> u64 {
+        self.generations.as_ref().map_or(key, |generations| {
+            generations.account_number(key, self.key_count, kind == Kind::Write)
+        })
     }
 
     /// A write to a key or to accounts that no other client uses, in one part of the data; see
@@ -150,7 +170,8 @@ impl LoadClient {
     /// Draws the next operation, and returns only its key number.
     pub fn next_number(&mut self) -> u64 {
         let next = self.operations.next();
-        next.map_or(0, |(_, operation)| key_number_and_value(operation).0)
+        let key = next.map_or(0, |(_, operation)| key_number_and_value(operation).0);
+        self.account_number(key, Kind::Read)
     }
 
     /// A read of accounts on shards.
@@ -209,7 +230,9 @@ impl LoadClient {
             Accounts { number: account_number, bank_count: self.node_count, shard_count };
         let transaction_id = (u64::from(self.number) << 32) | (self.sequence & u64::from(u32::MAX));
         let (transaction, body) = match kind {
-            Kind::Write => accounts.append_transaction(transaction_id, note),
+            Kind::Write => {
+                accounts.write_transaction(transaction_id, note, self.generations.is_some())
+            }
             Kind::Read => accounts.read_transaction(transaction_id),
         };
         Question { kind, body, operation: None, transaction: Some(transaction), account: None }
@@ -243,7 +266,10 @@ impl<C> Load<C> {
     /// When the workload is invalid.
     pub fn client(&self, client_number: u32) -> Result<LoadClient, WorkloadError> {
         let shard_count = self.groups.shards();
-        LoadClient::new(client_number, self.contract, self.nodes, shard_count, &self.workload)
+        let mut client =
+            LoadClient::new(client_number, self.contract, self.nodes, shard_count, &self.workload)?;
+        client.generations = shard_count.and_then(|_| self.records.generations.clone());
+        Ok(client)
     }
 }
 
@@ -255,6 +281,9 @@ impl<C: Caller> Load<C> {
         if let Some(site) = self.groups.site_of(client_number) {
             let site_count = self.groups.sites().len();
             client.operations.set_site(&self.workload, site, site_count, options.site_keys);
+        }
+        if let Some(share) = options.conflicts {
+            client.operations.set_conflicts(&self.workload, self.clients, share);
         }
         Ok(client)
     }

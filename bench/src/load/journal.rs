@@ -1,5 +1,5 @@
-//! The journal of a load generator on another machine: one fixed-size entry for each event that the
-//! recorder needs. The command that started the generator replays it after the run.
+//! The events that the recorder needs, and their journal: one fixed-size entry for each, which another
+//! process can replay. Load generators of earlier releases sent that instead of their figures.
 
 use crate::recorder::{Kind, Outcome, Sample};
 use bytes::{Buf as _, BufMut as _};
@@ -94,6 +94,7 @@ mod tests {
     };
 
     #[test]
+    #[allow(deprecated)]
     fn a_replayed_journal_gives_the_same_figures() {
         let ms = Duration::from_millis;
         let window = Window { warmup: ms(10), measured: ms(100), timeout: ms(50) };

@@ -121,7 +121,9 @@ impl Load<Connections> {
 /// # Errors
 /// When the workload is invalid.
 pub async fn clients<C: Caller>(load: &Arc<Load<C>>) -> anyhow::Result<Vec<LoadClient>> {
-    let clients = (0..load.clients).map(|number| load.measured_client(number));
+    let (index, count) = load.caller.options().generator.unwrap_or((0, 1));
+    let numbers = (index..load.clients).step_by(count as usize);
+    let clients = numbers.map(|number| load.measured_client(number));
     let clients = clients.collect::<Result<Vec<_>, _>>()?;
     match load.groups.count() {
         1 if load.groups.sites().len() == 0 => Ok(clients),

@@ -129,7 +129,10 @@ fn run_schedule<C: Caller>(
     runtime: &Handle,
 ) -> JoinSet<()> {
     let mut client_tasks = JoinSet::new();
-    let start_times = schedule.take_while(|time| *time < load.window.end());
+    // Generators that share a load take turns in the same schedule.
+    let (index, count) = load.caller.options().generator.unwrap_or((0, 1));
+    let start_times = schedule.skip(index as usize).step_by(count as usize);
+    let start_times = start_times.take_while(|time| *time < load.window.end());
     for (intended_start, pool) in start_times.zip(pools.iter().cycle()) {
         // A generator on another machine runs the clients of that site, from the same schedule.
         let Some(pool) = pool else { continue };

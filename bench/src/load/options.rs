@@ -22,11 +22,25 @@ pub struct LoadOptions {
     /// The share of operations that use a key of their client's site. The others use any key. Key
     /// `k` belongs to site `k % sites`.
     pub site_keys: f64,
+    /// The share of operations that use key 0. The others use keys of their own client. With `None`,
+    /// all clients use all keys.
+    #[serde(default)]
+    pub conflicts: Option<f64>,
+    /// The index of this process and the number of processes, if several share the clients and the rate.
+    #[serde(default)]
+    pub generator: Option<(u32, u32)>,
 }
 
 impl Default for LoadOptions {
     fn default() -> Self {
-        Self { backoff: true, round_trip: Duration::ZERO, participants: None, site_keys: 0.0 }
+        Self {
+            backoff: true,
+            round_trip: Duration::ZERO,
+            participants: None,
+            site_keys: 0.0,
+            conflicts: None,
+            generator: None,
+        }
     }
 }
 

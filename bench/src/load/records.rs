@@ -1,9 +1,11 @@
 //! Client records: the measurements of every operation, and the history for the checker.
 
+mod figures;
+
 use super::{
     client::Question,
     journal::{self, Event},
-    store,
+    store::{self, Generations},
 };
 use crate::recorder::{Kind, Outcome, Recorder, Sample, Window, breakdown::Breakdown};
 use bytes::Bytes;
@@ -17,9 +19,13 @@ use consensus_core::{
 use std::{
     collections::{BTreeMap, BTreeSet},
     hash::{DefaultHasher, Hasher as _},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
+
+/// A second of the timeline is closed after this long. By then the figures of every load generator
+/// have arrived, unless its connection is failing.
+const CLOSING_DELAY: Duration = Duration::from_secs(30);
 
 /// An operation that has started.
 pub struct Begun {
@@ -58,7 +64,7 @@ pub struct ClientRecords {
     history: Option<Vec<Entry>>,
     /// The history of transactions on shards.
     transactions: Option<Vec<serializable::Entry>>,
-    /// Kept only by a load generator on another machine.
+    /// Kept only after [`RecordShards::with_journal`].
     journal: Option<Vec<u8>>,
 }
 
@@ -210,6 +216,8 @@ pub struct RecordShards {
     shards: Vec<Mutex<ClientRecords>>,
     /// Whether histories are recorded.
     records_history: bool,
+    /// The current accounts on shards, if their histories are recorded.
+    pub(super) generations: Option<Arc<Generations>>,
 }
 
 impl RecordShards {
@@ -219,6 +227,7 @@ impl RecordShards {
         Self {
             shards: (0..shard_count.max(1)).map(new_shard).collect(),
             records_history: record_history,
+            generations: record_history.then(Arc::default),
         }
     }
 
@@ -233,6 +242,10 @@ impl RecordShards {
     }
 
     /// Keeps a journal for another process to [replay](Self::replay), instead of figures.
+    #[deprecated(
+        since = "0.1.5",
+        note = "a journal grows with every operation; use `take_figures`"
+    )]
     #[must_use]
     pub fn with_journal(self) -> Self {
         for index in 0..self.shards.len() {
@@ -263,6 +276,29 @@ impl RecordShards {
             self.shard(client).record(client, event);
         }
         Ok(())
+    }
+
+    /// Frees the memory that the figures before `now` no longer need. A long run calls this regularly.
+    pub fn compact(&self, now: Duration) {
+        let closed_until = now.saturating_sub(CLOSING_DELAY);
+        let mut first = self.shard(0);
+        for index in 1..self.shards.len() as u32 {
+            let mut other = self.shard(index);
+            first.recorder.adopt_seconds(&mut other.recorder, closed_until);
+            first.breakdown.adopt_completions(&mut other.breakdown);
+        }
+        first.recorder.close_seconds(closed_until);
+        first.breakdown.settle();
+    }
+
+    /// The number of operations in the recorded history.
+    pub fn history_len(&self) -> usize {
+        let shard_len = |index| {
+            let records = self.shard(index);
+            let transaction_count = records.transactions.as_ref().map_or(0, Vec::len);
+            records.history.as_ref().map_or(0, Vec::len) + transaction_count
+        };
+        (0..self.shards.len() as u32).map(shard_len).sum()
     }
 
     /// Records that an operation was scheduled to start at `intended`.
@@ -401,6 +437,7 @@ impl RecordShards {
                 merged_entries.extend(shard_entries);
             }
         }
+        merged_records.breakdown.settle();
         merged_records
     }
 

@@ -2,8 +2,8 @@
 //!
 //! A transaction does the same work as in plain two-phase commit: it changes one account at every
 //! bank, and carries a note. There each node is a bank; here accounts are keys, hashed to shards.
-//! Every change appends its transaction's number to the account, so that a later read shows all
-//! changes in order.
+//! For the checker, every change appends its transaction's number to the account, so that a later
+//! read shows all changes in order. Otherwise it overwrites the account.
 
 use crate::{app::kv as app, recorder::Outcome};
 use bytes::Bytes;
@@ -15,9 +15,33 @@ use consensus_core::{
     sharded::store::{self, Operation, Step, shard_of},
     sorted::SortedSet,
 };
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, PoisonError},
+};
 
 /// The maximum number of banks, which is that of nodes.
 const BANKS_MAX: u64 = 32;
+
+/// Accounts are replaced after this many appends, because a shard logs each changed value whole.
+const APPENDS_PER_GENERATION: u64 = 16;
+
+/// Counts the appends to each key of the workload, and moves all clients to new accounts together.
+#[derive(Default)]
+pub(super) struct Generations {
+    append_counts: Mutex<BTreeMap<u64, u64>>,
+}
+
+impl Generations {
+    /// The number of the accounts that now stand for `key`, one of `key_count`.
+    pub(super) fn account_number(&self, key: u64, key_count: u64, will_append: bool) -> u64 {
+        let mut append_counts = self.append_counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let append_count = append_counts.entry(key).or_default();
+        *append_count += u64::from(will_append);
+        // A read goes to the accounts of the latest append.
+        key + append_count.saturating_sub(1) / APPENDS_PER_GENERATION * key_count
+    }
+}
 
 /// The accounts of one number: one at each bank.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,16 +71,24 @@ impl Accounts {
     }
 
     /// Returns a transaction that changes all accounts, and its encoded body.
-    pub(super) fn append_transaction(self, element: u64, note: Bytes) -> (Transaction, Bytes) {
+    pub(super) fn write_transaction(
+        self,
+        element: u64,
+        note: Bytes,
+        appends: bool,
+    ) -> (Transaction, Bytes) {
         let value = Bytes::copy_from_slice(&element.to_le_bytes());
-        let append_steps = self.keys().map(|key| Step::Append { key, value: value.clone() });
+        let account_steps = self.keys().map(|key| {
+            let value = value.clone();
+            if appends { Step::Append { key, value } } else { Step::Put { key, value } }
+        });
         // Put the note on the first account's shard, so that it involves no additional shard.
         let shard = shard_index(&key(self.number, 0), self.shard_count);
         let note_step = Step::Put {
             key: non_account_key_on_shard(shard, self.number, self.shard_count),
             value: note,
         };
-        let steps = append_steps.chain([note_step]).collect();
+        let steps = account_steps.chain([note_step]).collect();
         let transaction = Transaction { element, accounts: self, is_read_only: false };
         (transaction, encode(&Operation::Transact { steps }))
     }
@@ -173,7 +205,7 @@ mod tests {
     fn note_touches_only_the_shards_of_the_accounts() {
         for number in 0..100 {
             let accounts = Accounts { number, ..ACCOUNTS };
-            let (_, body) = accounts.append_transaction(1, Bytes::from_static(b"note"));
+            let (_, body) = accounts.write_transaction(1, Bytes::from_static(b"note"), true);
             let Ok(Operation::Transact { steps }) = Operation::decode(body) else {
                 panic!("a change is a transaction")
             };
@@ -197,7 +229,7 @@ mod tests {
     #[test]
     fn history_includes_every_transaction_that_may_have_taken_effect() {
         let times = (Time::from_nanos(1), Time::from_nanos(2));
-        let (append_transaction, _) = ACCOUNTS.append_transaction(7, Bytes::new());
+        let (append_transaction, _) = ACCOUNTS.write_transaction(7, Bytes::new(), true);
         let (read_transaction, _) = ACCOUNTS.read_transaction(8);
         let timed_out_entry = append_transaction.entry(times, Outcome::Timeout, None);
         let timed_out_entry = timed_out_entry.expect("it may have taken effect");
@@ -216,5 +248,24 @@ mod tests {
         let read_entry = read_transaction.entry(times, Outcome::Done, Some(&response));
         let read_accounts = read_entry.expect("the read has a response").read;
         assert_eq!(read_accounts, [(160, vec![7, 9]), (161, vec![]), (162, vec![7])]);
+    }
+
+    #[test]
+    fn no_account_grows_with_the_length_of_a_run() {
+        let (_, body) = ACCOUNTS.write_transaction(1, Bytes::new(), false);
+        let Ok(Operation::Transact { steps }) = Operation::decode(body) else {
+            panic!("a change is a transaction")
+        };
+        assert!(steps.iter().all(|step| matches!(step, Step::Put { .. })));
+
+        let generations = Generations::default();
+        let mut append_counts = BTreeMap::<u64, u64>::new();
+        for key in (0..3).cycle().take(3_000) {
+            let number = generations.account_number(key, 3, true);
+            assert_eq!(generations.account_number(key, 3, false), number);
+            assert_eq!(number % 3, key);
+            *append_counts.entry(number).or_default() += 1;
+        }
+        assert_eq!(append_counts.into_values().max(), Some(APPENDS_PER_GENERATION));
     }
 }

@@ -1,8 +1,9 @@
 //! Results that the totals of a run hide: latency by site, fairness between clients, and stalls.
 
-use super::{Kind, Outcome, Sample, Window, histogram::LatencyHistogram};
+use super::{Kind, Outcome, Sample, Window, histogram::LatencyHistogram, wire::WindowFields};
 use crate::report::model::Site;
-use std::time::Duration;
+use serde::{Deserialize, Serialize};
+use std::{mem, time::Duration};
 
 /// Records the same samples as a [`Recorder`](super::Recorder), together with their clients.
 #[derive(Clone, Debug)]
@@ -10,6 +11,9 @@ pub struct Breakdown {
     window: Window,
     /// Operations that each client completed within the measured time.
     completed_by_client: Vec<u64>,
+    /// Measured milliseconds, each with the operations that completed in it. [`settle`](Self::settle)
+    /// moves them into the next two fields, so that only one worker needs those.
+    unsettled: Vec<(u64, u64)>,
     /// One bit for each measured millisecond: whether an operation completed in it.
     active_ms: Vec<u64>,
     /// Operations that completed in each [`STEP`](Self::STEP) of the measured time.
@@ -18,7 +22,20 @@ pub struct Breakdown {
     sites: Vec<SiteTimes>,
 }
 
-#[derive(Clone, Debug)]
+/// The form in which a load generator on another machine sends its unsettled [`Breakdown`].
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Breakdown")]
+pub(crate) struct BreakdownFields {
+    #[serde(with = "WindowFields")]
+    window: Window,
+    completed_by_client: Vec<u64>,
+    unsettled: Vec<(u64, u64)>,
+    active_ms: Vec<u64>,
+    completed_by_step: Vec<u64>,
+    sites: Vec<SiteTimes>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct SiteTimes {
     reads: LatencyHistogram,
     writes: LatencyHistogram,
@@ -37,11 +54,9 @@ impl Breakdown {
         Self {
             window,
             completed_by_client: Vec::new(),
-            active_ms: vec![0; window.measured.as_millis() as usize / 64 + 1],
-            completed_by_step: vec![
-                0;
-                (window.measured.as_millis() / Self::STEP.as_millis()) as usize
-            ],
+            unsettled: Vec::new(),
+            active_ms: Vec::new(),
+            completed_by_step: Vec::new(),
             sites: (0..site_count).map(new_site_times).collect(),
         }
     }
@@ -54,12 +69,10 @@ impl Breakdown {
                 self.completed_by_client.resize(client + 1, 0);
             }
             self.completed_by_client[client] += 1;
-            let ms = self.window.clamp(sample.ended).as_millis() as usize;
-            self.active_ms[ms / 64] |= 1 << (ms % 64);
-            if let Some(step_count) =
-                self.completed_by_step.get_mut(ms / Self::STEP.as_millis() as usize)
-            {
-                *step_count += 1;
+            let ms = self.window.clamp(sample.ended).as_millis() as u64;
+            match self.unsettled.last_mut() {
+                Some((last_ms, count)) if *last_ms == ms => *count += 1,
+                _ => self.unsettled.push((ms, 1)),
             }
         }
         if let Some((response_time, site)) = response_time.zip(client.checked_rem(self.sites.len()))
@@ -78,16 +91,44 @@ impl Breakdown {
         for (ours, theirs) in self.completed_by_client.iter_mut().zip(&other.completed_by_client) {
             *ours += theirs;
         }
-        for (ours, theirs) in self.active_ms.iter_mut().zip(&other.active_ms) {
-            *ours |= theirs;
-        }
-        for (ours, theirs) in self.completed_by_step.iter_mut().zip(&other.completed_by_step) {
-            *ours += theirs;
-        }
+        debug_assert!(
+            other.active_ms.is_empty(),
+            "only the record that collects the others settles"
+        );
+        self.unsettled.extend(&other.unsettled);
         for (ours, theirs) in self.sites.iter_mut().zip(&other.sites) {
             ours.reads.merge(&theirs.reads);
             ours.writes.merge(&theirs.writes);
         }
+    }
+
+    /// Moves the times of completions from another worker's record into this one.
+    pub(crate) fn adopt_completions(&mut self, other: &mut Self) {
+        self.unsettled.append(&mut other.unsettled);
+    }
+
+    /// Makes the completions so far count for the progress and the stalls.
+    pub(crate) fn settle(&mut self) {
+        if self.active_ms.is_empty() {
+            let measured_ms = self.window.measured.as_millis();
+            self.active_ms = vec![0; measured_ms as usize / 64 + 1];
+            self.completed_by_step = vec![0; (measured_ms / Self::STEP.as_millis()) as usize];
+        }
+        for (ms, count) in mem::take(&mut self.unsettled) {
+            let ms = ms as usize;
+            if let Some(bits) = self.active_ms.get_mut(ms / 64) {
+                *bits |= 1 << (ms % 64);
+            }
+            let step = ms / Self::STEP.as_millis() as usize;
+            if let Some(step_count) = self.completed_by_step.get_mut(step) {
+                *step_count += count;
+            }
+        }
+    }
+
+    /// A record for the same window and sites, without operations.
+    pub(crate) fn emptied(&self) -> Self {
+        Self::new(self.window, self.sites.len())
     }
 
     /// The operations that completed in each whole [`STEP`](Self::STEP) of the measured time.
@@ -164,6 +205,7 @@ mod tests {
         }
         let [mut merged, other] = workers;
         merged.merge(&other);
+        merged.settle();
         merged
     }
 

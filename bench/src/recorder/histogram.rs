@@ -4,12 +4,14 @@ use crate::report::model::Latency;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use hdrhistogram::{
     Histogram,
-    serialization::{Serializer, V2DeflateSerializer},
+    serialization::{Deserializer, Serializer, V2DeflateSerializer},
 };
+use serde::{Deserialize, Serialize, de::Error as _};
 use std::time::Duration;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct LatencyHistogram {
+    #[serde(serialize_with = "serialize", deserialize_with = "deserialize")]
     histogram: Histogram<u32>,
     min_ns: u64,
     max_ns: u64,
@@ -63,12 +65,33 @@ impl LatencyHistogram {
 
     /// V2, deflated, in base64.
     pub(super) fn encode(&self) -> String {
-        let mut bytes = Vec::new();
-        V2DeflateSerializer::new()
-            .serialize(&self.histogram, &mut bytes)
-            .expect("writing to memory cannot fail");
-        STANDARD.encode(bytes)
+        encode(&self.histogram)
     }
+}
+
+fn encode(histogram: &Histogram<u32>) -> String {
+    let mut bytes = Vec::new();
+    V2DeflateSerializer::new()
+        .serialize(histogram, &mut bytes)
+        .expect("writing to memory cannot fail");
+    STANDARD.encode(bytes)
+}
+
+fn serialize<S: serde::Serializer>(
+    histogram: &Histogram<u32>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&encode(histogram))
+}
+
+fn deserialize<'de, D: serde::Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Histogram<u32>, D::Error> {
+    let bytes = STANDARD.decode(String::deserialize(deserializer)?).map_err(D::Error::custom)?;
+    let mut histogram: Histogram<u32> =
+        Deserializer::new().deserialize(&mut &bytes[..]).map_err(D::Error::custom)?;
+    histogram.auto(true);
+    Ok(histogram)
 }
 
 fn to_micros(ns: u64) -> u64 {

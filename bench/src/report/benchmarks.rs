@@ -1,4 +1,8 @@
-//! Criterion's saved results as three tables, with one column for each algorithm.
+//! Criterion's saved results as three tables, with one column for each algorithm, and as a summary.
+
+mod summary;
+
+pub use summary::summary;
 
 use super::{
     number::{format_thousands, micros, percent},

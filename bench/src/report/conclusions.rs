@@ -5,10 +5,10 @@ mod leaders;
 mod tests;
 
 use super::{
-    caveats::{ABORT_WARNING_SHARE, COLD_KEY_WARNING_SHARE},
+    caveats::COLD_KEY_WARNING_SHARE,
     conditions::{self, printable},
     group::{Family, RunGroup, TAIL_SCATTER, cohorts, groups},
-    model::{Latency, Report, Run},
+    model::{Report, Run},
     number::{decimals, format_factor, format_rate, join_with_and, micros, percent},
     search::search_results,
     sites::{OperationKind, SiteRow},
@@ -21,7 +21,7 @@ const MANY_RETRIES: f64 = 0.5;
 
 impl Report {
     /// Summarizes the runs in a few sentences: which algorithm leads, by how much, whether that
-    /// exceeds the noise, and which figures need care.
+    /// exceeds the noise, and which figures need care. Empty if the table says everything.
     #[must_use]
     pub fn conclusions(&self) -> Vec<String> {
         from_groups(self, &groups(self))
@@ -49,13 +49,10 @@ pub(super) fn from_groups(report: &Report, groups: &[RunGroup<'_>]) -> Vec<Strin
             cohort_sentences.extend(outage_sentences(&ranked_groups));
         }
         if is_lowest || is_highest {
-            cohort_sentences.push(leaders::sentence(&ranked_groups));
+            cohort_sentences.extend(leaders::sentence(&ranked_groups));
         }
-        if is_highest {
-            cohort_sentences.extend(match first_group.first().regions.is_empty() {
-                true => read_write_latency_sentences(&ranked_groups),
-                false => region_sentences(&ranked_groups),
-            });
+        if is_highest && !first_group.first().regions.is_empty() {
+            cohort_sentences.extend(region_sentences(&ranked_groups));
         }
         sentences.extend(cohort_sentences.iter().map(|sentence| format!("{scope}{sentence}")));
     }
@@ -64,11 +61,9 @@ pub(super) fn from_groups(report: &Report, groups: &[RunGroup<'_>]) -> Vec<Strin
     }
     sentences.extend(livelock_sentence(groups));
     sentences.extend(mixed_families_sentence(groups));
-    sentences.extend(ignored_reads_sentence(groups));
-    sentences.extend(aborts_sentence(groups));
     sentences.extend(cold_keys_sentence(groups));
     sentences.extend(invalid_runs_sentence(groups));
-    if sentences.is_empty() {
+    if sentences.is_empty() && groups.iter().all(|group| group.first().is_baseline()) {
         sentences.push("No algorithm was measured, so there is nothing to compare.".to_owned());
     }
     sentences
@@ -149,42 +144,11 @@ fn mixed_families_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
     })
 }
 
-fn ignored_reads_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
-    let names = selected_names(groups, |group| group.ignores_reads)?;
-    Some(format!(
-        "{names} ignored --read-ratio and ran only writes, because transfers cannot read. The table \
-         shows those writes without a rank."
-    ))
-}
-
-/// The group with figures that has the highest value of at least `threshold`, and how many groups reach it.
-fn highest_above_threshold<'a>(
-    groups: &'a [RunGroup<'a>],
-    select: fn(&Run) -> f64,
-    threshold: f64,
-) -> Option<(&'a RunGroup<'a>, f64, usize)> {
-    let values = groups.iter().filter(|group| has_figures(group));
-    let values = values.map(|group| (group, group.median(select)));
-    let above_threshold: Vec<_> = values.filter(|(_, value)| *value >= threshold).collect();
-    let (group, value) = above_threshold.iter().max_by(|a, b| a.1.total_cmp(&b.1))?;
-    Some((group, *value, above_threshold.len()))
-}
-
-fn aborts_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
-    let (group, share, row_count) =
-        highest_above_threshold(groups, Run::abort_share, ABORT_WARNING_SHARE)?;
-    Some(format!(
-        "{} aborted {} of its transactions. Latency covers only those that committed, so {} marked * \
-         cannot be compared with an algorithm that makes conflicting operations wait.",
-        group_name(groups, group),
-        percent(share),
-        if row_count == 1 { "the row" } else { "the rows" },
-    ))
-}
-
 fn cold_keys_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
-    let (group, share, _) =
-        highest_above_threshold(groups, Run::cold_key_share, COLD_KEY_WARNING_SHARE)?;
+    let shares = groups.iter().filter(|group| has_figures(group));
+    let shares = shares.map(|group| (group, group.median(Run::cold_key_share)));
+    let high_shares = shares.filter(|(_, share)| *share >= COLD_KEY_WARNING_SHARE);
+    let (group, share) = high_shares.max_by(|a, b| a.1.total_cmp(&b.1))?;
     Some(format!(
         "{} pays an extra round trip for a cold key, whose version it must read before it writes: an \
          estimated {} of its writes. Fewer --keys reduce that share.",
@@ -223,7 +187,7 @@ fn search_sentences(report: &Report) -> Vec<String> {
     Family::ALL.into_iter().filter_map(family_sentence).collect()
 }
 
-/// Whether the clients of a run lost nothing to a fault. Even then its measured outage lasts while
+/// Whether a fault left the clients of a run without an outage. Even then its measured outage lasts while
 /// one operation ends and the next completes.
 fn is_uninterrupted(run: &Run, fault_index: usize) -> bool {
     let fault = &run.faults[fault_index];
@@ -232,8 +196,8 @@ fn is_uninterrupted(run: &Run, fault_index: usize) -> bool {
         && fault.effective_outage_ms() * 1e3 <= 2.0 * run.service_us.p50 as f64
 }
 
-/// One sentence for each fault that interrupted service, with the shortest outage first, and one
-/// for all other faults.
+/// One sentence for each fault that interrupted service, with the shortest outage first. Other
+/// faults get none: they may still have lowered the rate, which one run cannot show.
 fn outage_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> {
     let fault_sentence = |fault_index: usize| {
         let outages = ranked_groups.iter().map(|group| (group, group.outages()[fault_index]));
@@ -273,47 +237,12 @@ fn outage_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> {
             join_with_and(&texts.collect::<Vec<_>>())
         ))
     };
-    let faults = &ranked_groups[0].first().faults;
-    let mut sentences = Vec::new();
-    let mut harmless_faults = Vec::new();
-    for (fault_index, fault) in faults.iter().enumerate() {
+    let has_interrupted = |fault_index: &usize| {
         let mut runs = ranked_groups.iter().flat_map(|group| &group.runs);
-        if runs.all(|run| is_uninterrupted(run, fault_index)) {
-            harmless_faults.push(format!("{} {}", fault.kind, fault.target));
-        } else {
-            sentences.extend(fault_sentence(fault_index));
-        }
-    }
-    if !harmless_faults.is_empty() {
-        sentences.push(format!(
-            "After {}, no operation failed, and service continued within twice the median latency.",
-            join_with_and(&harmless_faults)
-        ));
-    }
-    sentences
-}
-
-/// The median latencies of a load with reads, the lowest first.
-fn read_write_latency_sentences(ranked_groups: &[&RunGroup<'_>]) -> Vec<String> {
-    let median_sentence = |label: &str, select: fn(&Run) -> Option<Latency>| {
-        let p50 = |run: &Run| select(run).map_or(f64::NAN, |latency| latency.p50 as f64);
-        let medians = ranked_groups.iter().map(|group| (group.median(p50), group.first().title()));
-        let mut medians: Vec<_> =
-            medians.filter(|(microseconds, _)| !microseconds.is_nan()).collect();
-        medians.sort_by(|a, b| a.0.total_cmp(&b.0));
-        let texts = medians
-            .iter()
-            .map(|(microseconds, title)| format!("{title} {}", micros(*microseconds)));
-        let texts = texts.collect::<Vec<_>>().join(", ");
-        (!medians.is_empty()).then(|| format!("Median {label} latency: {texts}."))
+        runs.any(|run| !is_uninterrupted(run, *fault_index))
     };
-    let Some(read_sentence) = median_sentence("read", |run| run.reads_us) else {
-        return Vec::new();
-    };
-    vec![match median_sentence("write", |run| run.writes_us) {
-        Some(write_sentence) => format!("{write_sentence} {read_sentence}"),
-        None => read_sentence,
-    }]
+    let fault_indexes = 0..ranked_groups[0].first().faults.len();
+    fault_indexes.filter(has_interrupted).filter_map(fault_sentence).collect()
 }
 
 /// How latency depends on the clients' region, and how well the round-trip times predict it.

@@ -5,7 +5,7 @@ use super::{
     group::RunGroup,
     labels::durability_name,
     model::{Run, Setting},
-    number::{count_with_noun, format_thousands},
+    number::{count_with_noun, format_rate, format_thousands},
 };
 
 /// One condition: the setting that can sweep it, if any, and its phrase.
@@ -40,17 +40,25 @@ pub(super) fn of_group(group: &RunGroup<'_>) -> Vec<Condition> {
         (None, None) => "closed loop".to_owned(),
     };
     let swept_condition = |setting| (Some(setting), phrase(setting, run.setting(setting)));
+    // In a sweep, the default of all nodes is a value like the others.
+    let has_participants = run.load.participants.is_some() || is_swept(Setting::Participants);
+    let optional_condition = |setting, is_present: bool| {
+        if is_present { swept_condition(setting) } else { (None, String::new()) }
+    };
+    let other_load_phrases = run.load.phrases_without(&[Setting::Participants, Setting::Conflicts]);
     vec![
         swept_condition(Setting::Nodes),
         (None, durability_name(run).to_owned()),
         (Some(Setting::Proposers), sites_text),
         (Some(clients_setting), phrase(Setting::Clients, run.clients.into())),
-        (None, rate_phrase),
+        (run.rate.map(|_| Setting::Rate), rate_phrase),
         swept_condition(Setting::Payload),
         swept_condition(Setting::Keys),
         swept_condition(Setting::Zipf),
         swept_condition(Setting::ReadRatio),
-        (None, run.load.phrases().join(", ")),
+        optional_condition(Setting::Participants, has_participants),
+        (None, other_load_phrases.join(", ")),
+        optional_condition(Setting::Conflicts, run.load.conflicts.is_some()),
         (None, link_phrase(run)),
         (None, regions_text),
         (None, fault_phrases.collect::<Vec<_>>().join(" and ")),
@@ -67,6 +75,9 @@ pub(super) fn phrase(setting: Setting, value: f64) -> String {
         Setting::Zipf => format!("zipf {value}"),
         Setting::Payload => format!("{} B", format_thousands(value)),
         Setting::ReadRatio => format!("{} % reads", (value * 1e5).round() / 1e3),
+        Setting::Conflicts => format!("{value} % conflicts"),
+        Setting::Rate => format!("{} /s offered", format_rate(value)),
+        Setting::Participants => count_with_noun(value, "participant"),
     }
 }
 
@@ -91,7 +102,12 @@ pub(super) fn label(
 
 /// The conditions that matter most for a chart along `axis`: `9 nodes, 1 key, delay=5ms`.
 pub(super) fn caption(run: &Run, axis: Setting) -> String {
-    let settings = [Setting::Nodes, Setting::Keys].into_iter().filter(|setting| *setting != axis);
+    let settings = match axis {
+        Setting::Conflicts => vec![Setting::Nodes, Setting::Proposers, Setting::Clients],
+        Setting::Rate => vec![Setting::Nodes, Setting::Clients],
+        _ => vec![Setting::Nodes, Setting::Keys],
+    };
+    let settings = settings.into_iter().filter(|setting| *setting != axis);
     let phrases = settings.map(|setting| phrase(setting, run.setting(setting)));
     phrases.chain([link_phrase(run)]).collect::<Vec<_>>().join(", ")
 }

@@ -8,7 +8,7 @@ use super::{
     caveats::ABORT_WARNING_SHARE,
     conditions::{self, Condition},
     missing::figure_or_nan,
-    model::{FaultReport, Latency, Loop, PerOperation, Report, Run, Setting},
+    model::{DefectKind, FaultReport, Latency, Loop, PerOperation, Report, Run, Setting},
     number::{format_rate, format_thousands, micros, with_range},
 };
 use crate::statistics;
@@ -144,6 +144,18 @@ impl RunGroup<'_> {
         self.livelock_count() > 0
             || self.optional_median(|run| run.per_operation.retries) >= MIN_CONTENDED_RETRIES
             || self.first().swept.contains(&Setting::Proposers)
+            || self.first().swept.contains(&Setting::Conflicts)
+    }
+
+    /// Whether it is invalid only because the nodes did not keep up with its open loop. Its figures
+    /// then show the overload.
+    pub(super) fn is_overloaded(&self) -> bool {
+        let shows_overload = |run: &&Run| {
+            let kinds = [DefectKind::NoProgress, DefectKind::Overloaded, DefectKind::MissedRate];
+            let defect = run.defect.as_ref().filter(|_| run.rate.is_some());
+            run.verdict.valid || defect.is_some_and(|defect| kinds.contains(&defect.kind))
+        };
+        !self.is_valid() && self.runs.iter().all(shows_overload)
     }
 
     pub(super) fn has_reads(&self) -> bool {

@@ -21,7 +21,7 @@ use super::{
     number::format_thousands,
     search::search_results,
     study::{Answer, Experiment, LEGEND, Topic, overview_charts, row_title},
-    sweep::{self, Sweep},
+    sweep::{self, Figure, Sweep},
 };
 use consensus_core::sorted::SortedSet;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
@@ -81,6 +81,8 @@ fn overview_section(overview: &Overview) -> Markup {
         ("Commit latency", &overview.latency),
         ("One hot key", &overview.contention),
     ];
+    let baseline =
+        overview.conflicts.iter().map(|report| ("The same clients without conflicts", report));
     html! {
         div.charts.overview { @for chart in overview_charts(&answer) { (chart) } }
         ul.faint {
@@ -88,8 +90,8 @@ fn overview_section(overview: &Overview) -> Markup {
             @for warning in overview.warnings() { li.warn { (warning) } }
         }
         details {
-            summary { "Results, costs and commands of these three loads" }
-            @for (title, report) in loads {
+            summary { "Results, costs and commands of these loads" }
+            @for (title, report) in loads.into_iter().chain(baseline) {
                 @let groups = groups(report);
                 h3 { (title) }
                 pre { code { (report.command) } }
@@ -161,6 +163,8 @@ fn study_section(
     if report.runs.iter().any(|run| !run.faults.is_empty() && run.condition.is_none()) {
         chart_kinds.insert(0, ChartKind::Timeline);
     }
+    // The chart against the conflicts is the answer, so it is not folded away.
+    let open_sweep = sweep.as_ref().filter(|_| section.topic == Some(Topic::Conflicts));
     let main_parts = [
         tables::searches(&search_results(report)),
         sweep_part(sweep.as_ref()),
@@ -184,9 +188,10 @@ fn study_section(
             p.faint { (section.question) }
             @if let Some(answer) = answer { (bars(answer)) }
             @if is_peak { (charts(&Charts::of(&groups), &[ChartKind::Load])) }
+            @if let Some(sweep) = open_sweep { (sweep_charts(sweep, &[Figure::Goodput])) }
             details open[answer.is_none()] {
                 summary { "All results, costs, warnings and commands" }
-                (conclusions(report, &groups))
+                @if let Some(conclusions) = conclusions(report, &groups) { (conclusions) }
                 (render_parts(&main_parts))
                 (render_parts(&detail_tables))
                 pre { code { (report.command) } }
@@ -214,8 +219,10 @@ fn document(title: &str, content: &Markup) -> String {
     numbers::prevent_line_breaks(&page.into_string())
 }
 
-fn conclusions(report: &Report, groups: &[RunGroup<'_>]) -> Markup {
-    html! { ul.conclusions { @for sentence in conclusions::from_groups(report, groups) { li { (sentence) } } } }
+fn conclusions(report: &Report, groups: &[RunGroup<'_>]) -> Option<Markup> {
+    let sentences = conclusions::from_groups(report, groups);
+    (!sentences.is_empty())
+        .then(|| html! { ul.conclusions { @for sentence in sentences { li { (sentence) } } } })
 }
 
 fn comparison(groups: &[RunGroup<'_>], terms: &mut ExplainedTerms) -> Markup {
@@ -255,18 +262,20 @@ fn sweep_part(sweep: Option<&Sweep<'_>>) -> Part {
     let Some(sweep) = sweep else {
         return part("", None);
     };
-    let figures = sweep.figures();
-    let content = html! {
+    part(&format!("Results by {}", sweep.axis.label()), sweep_charts(sweep, &sweep.figures()))
+}
+
+fn sweep_charts(sweep: &Sweep<'_>, figures: &[Figure]) -> Markup {
+    html! {
         p.key { @for (style, name) in &sweep.legend { span {
             svg viewBox="0 0 44 14" aria-hidden="true" { (style.sample(0.0, 7.0, true)) }
             (grid::breakable(name))
         } } }
-        @for panel in &sweep.panels { div.charts { @for figure in &figures {
+        @for panel in &sweep.panels { div.charts { @for figure in figures {
             @if let Some(chart) = sweep::chart(sweep.axis, panel, *figure) { (PreEscaped(chart)) }
         } } }
         p.faint { (sweep.note()) }
-    };
-    part(&format!("Results by {}", sweep.axis.label()), content)
+    }
 }
 
 /// The legend of a chart.

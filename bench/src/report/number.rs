@@ -36,6 +36,21 @@ pub(super) fn format_rate(per_second: f64) -> String {
     }
 }
 
+/// Rounds to two significant digits, for a figure that varies by a tenth between runs.
+pub(super) fn two_digits(number: f64) -> f64 {
+    format!("{number:.1e}").parse().unwrap_or(number)
+}
+
+/// The ratio of two such figures in percent, in steps that grow with it: `14 %`, `35 %`, `110 %`.
+pub(super) fn rough_percent(share: f64) -> String {
+    let step = match share {
+        ..0.2 => return percent(share),
+        ..0.9 => 0.05,
+        _ => 0.1,
+    };
+    format!("{:.0} %", (share / step).round() * step * 100.0)
+}
+
 /// Formats a duration: `574 µs`, `2.10 ms`, `1.00 s`.
 pub(super) fn micros(microseconds: f64) -> String {
     match microseconds {
@@ -115,5 +130,14 @@ mod tests {
         assert_eq!(micros(2_100.0), "2.10 ms");
         assert_eq!(micros(1_000_000.0), "1.00 s");
         assert_eq!(with_range(1_200.0, 1_100.0, 1_250.0), "1 200 [1 100, 1 250]");
+    }
+
+    #[test]
+    fn noisy_figures_lose_their_last_digits() {
+        assert_eq!(format_rate(two_digits(114_680.0)), "110 000");
+        assert_eq!(short_time(two_digits(1_614.0)), "1.6 ms");
+        assert_eq!(short_time(two_digits(997.0)), "1 ms");
+        let shares = [0.0, 0.14, 0.31, 0.97, 1.04].map(rough_percent);
+        assert_eq!(shares, ["0 %", "14 %", "30 %", "100 %", "100 %"]);
     }
 }

@@ -123,10 +123,7 @@ impl Column {
 /// The rows of the table of sites, ordered by site and then as `groups`. In a sweep of proposers
 /// without regions all sites are alike, and are left out.
 pub(super) fn rows<'a>(groups: &[&'a RunGroup<'a>]) -> Vec<(&'a RunGroup<'a>, SiteRow)> {
-    let is_shown = |group: &&&RunGroup<'_>| {
-        let run = group.first();
-        !run.regions.is_empty() || !run.swept.contains(&super::model::Setting::Proposers)
-    };
+    let is_shown = |group: &&&RunGroup<'_>| !group.first().has_alike_sites();
     let mut rows: Vec<_> = groups
         .iter()
         .filter(is_shown)

@@ -54,6 +54,8 @@ pub enum Topic {
     Resilience,
     /// The latency of writes, by the share of site-local keys.
     Locality,
+    /// Goodput, in a sweep of the share of conflicting operations.
+    Conflicts,
 }
 
 /// One question and the measurements that answer it.
@@ -113,11 +115,13 @@ impl<'a> Study<'a> {
                 self.experiments.iter().rfind(|experiment| experiment.topic.is_some_and(is_wanted));
             Some(experiment?.report.clone())
         };
-        Some(Overview::new(
+        let mut overview = Overview::new(
             report(|topic| topic == Topic::Peak)?,
             report(|topic| topic == Topic::Latency)?,
             report(|topic| matches!(topic, Topic::Contention { .. }))?,
-        ))
+        );
+        overview.conflicts = report(|topic| topic == Topic::Conflicts);
+        Some(overview)
     }
 
     /// The HTML page.

@@ -174,7 +174,9 @@ impl<'a> Sweep<'a> {
     /// The figures that a page charts: those of contention where there was some.
     pub(super) fn figures(&self) -> Vec<Figure> {
         let mut figures = vec![Figure::Goodput, Figure::MedianLatency];
-        if self.groups().any(RunGroup::is_contended) {
+        if self.axis == Setting::Rate {
+            figures.push(Figure::TailLatency);
+        } else if self.groups().any(RunGroup::is_contended) {
             figures.insert(1, Figure::Retries);
             figures.push(Figure::Stall);
         }
@@ -193,11 +195,20 @@ impl<'a> Sweep<'a> {
                 "Vertical bars: range of the repetitions.",
             ),
             (self.groups().any(|group| group.livelock_count() > 0), "×: livelock."),
-            (self.groups().any(|group| !group.is_valid()), "Invalid runs are not drawn."),
+            (
+                self.groups().any(|group| is_drawn(self.axis, group) && !group.is_valid()),
+                "Ring: overloaded; timeouts cut its latency short.",
+            ),
+            (self.groups().any(|group| !is_drawn(self.axis, group)), "Invalid runs are not drawn."),
         ];
         let marks = marks.into_iter().filter(|(is_used, _)| *is_used);
         marks.map(|(_, text)| text).collect::<Vec<_>>().join(" ")
     }
+}
+
+/// Whether a chart along `axis` shows this group. Overload is the subject of a sweep of rates.
+fn is_drawn(axis: Setting, group: &RunGroup<'_>) -> bool {
+    group.is_valid() || (axis == Setting::Rate && group.is_overloaded())
 }
 
 fn find_or_push<T>(

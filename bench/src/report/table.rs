@@ -59,7 +59,9 @@ impl Report {
         let mut text =
             self.overview.as_ref().map_or_else(String::new, |overview| overview.to_text() + "\n");
         text.extend(conclusions.iter().map(|text| wrap_paragraph(text, "- ")));
-        text.push('\n');
+        if !conclusions.is_empty() {
+            text.push('\n');
+        }
         text.push_str(&comparison_table(&groups));
         if let Some(range_description_text) = range_description(&groups) {
             text.push_str(&format!("in brackets: {range_description_text}\n"));

@@ -18,6 +18,9 @@ use bench::{
 };
 use consensus_core::Contract;
 
+/// Up to version 2, the accounts on shards grew with every transaction.
+const SHARD_LOAD_VERSION: u32 = 3;
+
 /// Observations of a run besides its clients' records.
 pub(super) struct Observations {
     /// The contract of the nodes.
@@ -330,6 +333,10 @@ fn settings_only_run(plan: &Plan, contract: Contract) -> model::Run {
     run.sustained = plan.is_sustained;
     run.load.participants = plan.participant_count;
     run.load.site_keys = Some(plan.site_keys).filter(|share| *share > 0.0);
+    run.load.conflicts = plan.conflicts;
+    if plan.shard_count.is_some() {
+        run.load.version = SHARD_LOAD_VERSION;
+    }
     // Transfers between nodes read nothing, whatever `--read-ratio` says.
     run.read_ratio = match contract {
         Contract::AtomicCommit if plan.shard_count.is_none() => 0.0,

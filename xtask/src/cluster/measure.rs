@@ -7,11 +7,13 @@ use super::{
     fault::{FaultEvent, FaultInjector},
     figures::{Observations, build_run_report},
     generator_cpu::{self, CpuSample},
+    history_memory::HistoryBudget,
     hosts::Hosts,
     idle, leaders,
     load::{self, ClientRecords, Connections, Load, LoadSpec, remote::Generators},
     neighbours,
     nodes::Nodes,
+    pauses::{self, PauseWatcher},
     plan::Plan,
     recovery::{Recoveries, RecoveryWatcher},
     verify,
@@ -100,6 +102,7 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
         election_count,
         leader_warning,
         generator_cpu,
+        pauses,
     } = run_window(plan, &load, &mut nodes, injector).await?;
     drain(&mut client_tasks, &mut nodes, &injector).await?;
     generators.collect(&load).await?;
@@ -141,6 +144,9 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
     run.generator_cpu = generator_cpu.filter(|_| run.has_figures());
     let generator_warning = generator_cpu::warning(&run);
     run.verdict.reasons.extend(generator_warning);
+    run.pauses = pauses.filter(|_| run.has_figures());
+    let pause_warning = pauses::warning(&run);
+    run.verdict.reasons.extend(pause_warning);
     if let Some(disconnection) = disconnection {
         run.invalidate(model::DefectKind::Disconnected, disconnection);
     }
@@ -357,6 +363,7 @@ struct WindowResults {
     /// A warning if the leader was not on the same node as in other runs.
     leader_warning: Option<String>,
     generator_cpu: Option<model::GeneratorCpu>,
+    pauses: Option<model::Pauses>,
 }
 
 /// Runs for the whole window: reads the counters at its edges, and injects faults in between.
@@ -368,13 +375,14 @@ async fn run_window(
 ) -> anyhow::Result<WindowResults> {
     let window_start = load.began + plan.window.warmup;
     let window_end = load.began + plan.window.end();
-    let mut progress = PhaseProgress::new(
-        plan,
-        plan.title(),
-        plan.window.end().as_millis().try_into().unwrap_or(u64::MAX),
-        "ms",
-    );
-    monitor_until(load, nodes, &injector, &mut progress, window_start).await?;
+    let total_ms = plan.window.end().as_millis().try_into().unwrap_or(u64::MAX);
+    let mut monitor = Monitor {
+        load,
+        progress: PhaseProgress::new(plan, plan.title(), total_ms, "ms"),
+        history_budget: HistoryBudget::new(plan, load.records.history_len()),
+    };
+    monitor.run_until(window_start, nodes, &injector).await?;
+    let pause_watcher = PauseWatcher::start();
     let costs_before = nodes.costs().await;
     let cpu_before = CpuSample::now().await;
     let is_fault_free = plan.faults.faults.is_empty();
@@ -393,7 +401,7 @@ async fn run_window(
     let mut watcher = RecoveryWatcher::new(operator, plan.process_count(), outages, load.began);
     let is_in_window = |event: &FaultEvent| event.at <= plan.window.measured;
     for event in injector.events().into_iter().filter(is_in_window) {
-        monitor_until(load, nodes, &injector, &mut progress, window_start + event.at).await?;
+        monitor.run_until(window_start + event.at, nodes, &injector).await?;
         let is_injection = event.is_injection();
         let leaders = match is_injection && load.contract != Contract::Register {
             true => nodes.leaders().await,
@@ -439,7 +447,8 @@ async fn run_window(
             watcher.on_targets_returned(event.fault_index);
         }
     }
-    monitor_until(load, nodes, &injector, &mut progress, window_end).await?;
+    monitor.run_until(window_end, nodes, &injector).await?;
+    let pauses = pause_watcher.finish();
     let costs_after = nodes.costs().await;
     let generator_cpu = cpu_before.usage_since(plan, &costs_before, &costs_after).await;
     let election_count = match rounds_before {
@@ -450,7 +459,7 @@ async fn run_window(
         None => None,
     };
     probes.shutdown().await;
-    progress.end("measured");
+    monitor.progress.end("measured");
     Ok(WindowResults {
         injector,
         recoveries: watcher.finish(),
@@ -459,6 +468,7 @@ async fn run_window(
         election_count,
         leader_warning,
         generator_cpu,
+        pauses,
     })
 }
 
@@ -477,22 +487,32 @@ async fn end_faults(
     Ok(())
 }
 
-/// Sleeps until a moment, and checks the processes meanwhile.
-async fn monitor_until(
-    load: &Arc<Load<Connections>>,
-    nodes: &mut Nodes,
-    injector: &FaultInjector,
-    progress: &mut PhaseProgress,
-    deadline: Instant,
-) -> anyhow::Result<()> {
-    while Instant::now() < deadline {
-        sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)).await;
-        check_processes(nodes, injector)?;
-        load.backlog.check()?;
-        let elapsed = load.now().as_millis();
-        progress.set_position(elapsed.try_into().unwrap_or(u64::MAX));
+/// Looks after a running load.
+struct Monitor<'a> {
+    load: &'a Load<Connections>,
+    progress: PhaseProgress,
+    history_budget: HistoryBudget,
+}
+
+impl Monitor<'_> {
+    /// Sleeps until a moment, and checks the processes and the memory meanwhile.
+    async fn run_until(
+        &mut self,
+        deadline: Instant,
+        nodes: &mut Nodes,
+        injector: &FaultInjector,
+    ) -> anyhow::Result<()> {
+        while Instant::now() < deadline {
+            sleep_until(deadline.min(Instant::now() + POLL_INTERVAL)).await;
+            check_processes(nodes, injector)?;
+            self.load.backlog.check()?;
+            let elapsed = self.load.now();
+            self.load.records.compact(elapsed);
+            self.history_budget.check(self.load.records.history_len(), elapsed)?;
+            self.progress.set_position(elapsed.as_millis().try_into().unwrap_or(u64::MAX));
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 /// Fails the run if a process has exited, unless a disk fault was meant to kill it.

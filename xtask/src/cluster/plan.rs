@@ -2,6 +2,7 @@
 
 use super::{
     fault::Schedule,
+    history_memory,
     hosts::{Hosts, SAME_HOST, Spec},
     link::{self, Links},
     regions::Table,
@@ -74,6 +75,8 @@ pub(crate) struct Plan {
     pub(crate) participant_count: Option<u16>,
     /// The share of operations that use a key of their client's site.
     pub(crate) site_keys: f64,
+    /// The share of operations on the shared key, if the others use keys of their own client.
+    pub(crate) conflicts: Option<f64>,
     /// Warm-up, measurement time and client timeout.
     pub(crate) window: Window,
     /// Whether the client timeout scales with the links, which it does without `--timeout`.
@@ -202,6 +205,14 @@ impl Plan {
                 Setting::Zipf => self.workload.zipf.to_string(),
                 Setting::Payload => self.workload.payload.to_string(),
                 Setting::ReadRatio => self.workload.read_ratio.to_string(),
+                Setting::Conflicts => {
+                    format!("{} %", (self.conflicts.unwrap_or_default() * 1e5).round() / 1e3)
+                }
+                Setting::Participants => {
+                    self.participant_count.unwrap_or(self.node_count).to_string()
+                }
+                // Every open loop names its rate.
+                Setting::Rate => continue,
                 _ => self.client_count.to_string(),
             };
             title.push_str(&format!(", {}: {value}", setting.label()));
@@ -290,6 +301,19 @@ pub(crate) fn validate(
             catalogue.contract(&plan.name) != Contract::AtomicCommit || plan.shard_count.is_some();
         has_reads || plan.workload.read_ratio == flags.read_ratio[0]
     });
+    // Replication has no participants, so one number of them stands for all.
+    if let Some([first_count, _, ..]) = flags.participants.as_deref() {
+        plans.retain(|plan| {
+            has_transactions(plan)
+                || plan.participant_count.unwrap_or(plan.node_count) == *first_count
+        });
+    }
+    for plan in plans.iter() {
+        let has_history = !has_transactions(plan) || plan.shard_count.is_some();
+        if has_history && (plan.checks_history || flags.history.is_some()) {
+            history_memory::check_plan(plan)?;
+        }
+    }
     Ok(())
 }
 
@@ -327,11 +351,14 @@ pub(crate) fn build_plans(
         templates.push(template);
     }
     let baselines = if flags.no_baselines { &[] } else { baselines };
-    // Of all swept settings, only the payload and the number of clients matter to a baseline.
+    // Of all swept settings, only the payload and the amount of load matter to a baseline.
     let max_clients = flags.clients.iter().copied().max().unwrap_or(1);
+    let max_rate = flags.rate.iter().flatten().copied().reduce(f64::max);
     for payload in &flags.payload {
         let has_baseline_load = |plan: &&Plan| {
-            plan.workload.payload == *payload as usize && plan.client_count == max_clients
+            plan.workload.payload == *payload as usize
+                && plan.client_count == max_clients
+                && plan.rate == max_rate
         };
         if let Some(template) = templates.iter().find(has_baseline_load) {
             let baseline_specs = baselines.iter();
@@ -422,19 +449,25 @@ fn check_flags(flags: &ClusterFlags, variants: &[Variant]) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Checks `--participants` and `--site-keys` against one point of the sweep.
+/// Checks `--participants`, `--conflicts` and `--site-keys` against one point of the sweep.
 fn check_data_placement(
     flags: &ClusterFlags,
     point: SweepPoint,
     site_count: usize,
 ) -> anyhow::Result<()> {
-    if let Some(count) = flags.participants
+    if let Some(count) = point.participant_count
         && count > point.node_count
         && flags.shards.is_none()
     {
         return Err(refusal(format!(
             "--participants {count} needs as many nodes, but there are {}; raise --nodes",
             point.node_count
+        )));
+    }
+    if point.conflicts.is_some() && point.key_count <= point.client_count.into() {
+        return Err(refusal(format!(
+            "--conflicts needs a shared key and one for each of the {} clients; raise --keys",
+            point.client_count
         )));
     }
     if flags.site_key_fraction > 0.0 && site_count == 0 {
@@ -517,10 +550,11 @@ fn build_template(
         client_count: point.client_count,
         sites,
         swept_settings: sweep::swept_settings(flags),
-        rate: flags.rate,
+        rate: point.rate,
         workload,
-        participant_count: flags.participants.filter(|count| *count != point.node_count),
+        participant_count: point.participant_count.filter(|count| *count != point.node_count),
         site_keys: flags.site_key_fraction,
+        conflicts: point.conflicts,
         window: Window {
             warmup: Duration::from_secs_f64(flags.warmup_seconds),
             measured: measured_time,
@@ -585,6 +619,7 @@ impl Plan {
             group_count: 1,
             shard_count: None,
             sites: Vec::new(),
+            conflicts: None,
             swept_settings,
             election_timeout: None,
             durability,

@@ -14,9 +14,15 @@ pub(super) struct SweepPoint {
     pub(super) payload: u32,
     pub(super) read_ratio: f64,
     pub(super) client_count: u32,
+    /// None without `--participants`.
+    pub(super) participant_count: Option<u16>,
+    /// None without `--conflicts`.
+    pub(super) conflicts: Option<f64>,
+    /// None for a closed loop.
+    pub(super) rate: Option<f64>,
 }
 
-/// Every combination, in the order of the lists. The number of clients changes fastest.
+/// Every combination, in the order of the lists. The number of clients or the rate changes fastest.
 pub(super) fn points(flags: &ClusterFlags, node_counts: &[u16]) -> Vec<SweepPoint> {
     fn expand<T: Copy>(
         points: &mut Vec<SweepPoint>,
@@ -37,26 +43,40 @@ pub(super) fn points(flags: &ClusterFlags, node_counts: &[u16]) -> Vec<SweepPoin
     if let Some(proposers) = &flags.proposers {
         expand(&mut points, proposers, |p, v| p.proposer_count = Some(v));
     }
+    if let Some(participants) = &flags.participants {
+        expand(&mut points, participants, |p, v| p.participant_count = Some(v));
+    }
+    if let Some(conflicts) = &flags.conflicts {
+        expand(&mut points, conflicts, |p, v| p.conflicts = Some(v));
+    }
     expand(&mut points, &flags.keys, |p, v| p.key_count = v);
     expand(&mut points, &flags.zipf, |p, v| p.zipf = v);
     expand(&mut points, &flags.payload, |p, v| p.payload = v);
     expand(&mut points, &flags.read_ratio, |p, v| p.read_ratio = v);
     expand(&mut points, &flags.clients, |p, v| p.client_count = v);
+    if let Some(rates) = &flags.rate {
+        expand(&mut points, rates, |p, v| p.rate = Some(v));
+    }
     points
 }
 
 /// The settings that have several values. The one with the most values is first: it makes the best
 /// axis for a chart.
 pub(super) fn swept_settings(flags: &ClusterFlags) -> Vec<Setting> {
-    let optional_len = |list: &Option<Box<[u16]>>| list.as_ref().map_or(0, |list| list.len());
+    fn optional_len<T>(list: Option<&[T]>) -> usize {
+        list.map_or(0, <[T]>::len)
+    }
     let mut value_counts = vec![
-        (Setting::Nodes, optional_len(&flags.nodes)),
-        (Setting::Proposers, optional_len(&flags.proposers)),
+        (Setting::Nodes, optional_len(flags.nodes.as_deref())),
+        (Setting::Proposers, optional_len(flags.proposers.as_deref())),
         (Setting::Keys, flags.keys.len()),
         (Setting::Zipf, flags.zipf.len()),
         (Setting::Payload, flags.payload.len()),
         (Setting::ReadRatio, flags.read_ratio.len()),
         (Setting::Clients, flags.clients.len()),
+        (Setting::Rate, optional_len(flags.rate.as_deref())),
+        (Setting::Conflicts, optional_len(flags.conflicts.as_deref())),
+        (Setting::Participants, optional_len(flags.participants.as_deref())),
     ];
     value_counts.retain(|(_, length)| *length > 1);
     value_counts.sort_by_key(|(_, length)| std::cmp::Reverse(*length));

@@ -10,10 +10,10 @@ use std::{path::PathBuf, time::Duration};
 /// QUIC with mutual TLS. Runs execute one at a time, baselines included, and every figure is
 /// measured in the run for which it is printed.
 ///
-/// `--nodes`, `--clients`, `--proposers`, `--keys`, `--zipf`, `--payload` and `--read-ratio` take lists, such
-/// as `3,5,7`. Every combination is measured, and the swept setting is the axis of the report's charts.
+/// `--nodes`, `--clients`, `--rate`, `--proposers`, `--conflicts`, `--keys`, `--zipf`, `--payload`,
+/// `--participants` and `--read-ratio` take lists, such as `3,5,7`. Every combination is measured, and the swept setting is the axis of the report's charts.
 ///
-/// Without flags, it prints one table of throughput, commit latency and goodput on a hot key.
+/// Without flags, it prints one table of throughput, commit latency and contention.
 ///
 /// With no flags other than `--algorithm`, `--seed`, `--out` and `--json`, the algorithms run in five
 /// interleaved rounds of 1.5 s. Otherwise `--duration`, `--warmup` and `--repeat` apply.
@@ -113,10 +113,11 @@ pub(crate) struct ClusterFlags {
     pub(crate) timeout_ms: Option<u64>,
 
     /// Open loop: start this many operations per second, whether or not earlier ones have
-    /// completed. Latency is measured from the scheduled start
-    #[arg(long, value_name = "OPS", value_parser = value::rate)]
+    /// completed. Latency is measured from the scheduled start. With a list, such as `5k,10k,20k`, the
+    /// report plots goodput and latency against the offered load, through overload
+    #[arg(long, value_name = "OPS", value_parser = value::rates)]
     #[arg(help_heading = "Load", long_help, help = "Open loop: operations started per second")]
-    pub(crate) rate: Option<f64>,
+    pub(crate) rate: Option<Box<[f64]>>,
 
     /// Find the highest open-loop rate at which the 99th percentile stays within this bound, such
     /// as `10ms`, with at most `--clients` operations in flight. Then measure at 50, 70 and 90% of
@@ -166,11 +167,18 @@ pub(crate) struct ClusterFlags {
     #[arg(help_heading = "Load", long_help, help = "Share of operations on site-local keys")]
     pub(crate) site_key_fraction: f64,
 
+    /// Percentage of operations that use one shared key, such as `0,2,10,50,100`. The others use keys
+    /// of their own client, which are an equal part of `--keys`
+    #[arg(long, value_name = "PERCENT", conflicts_with = "site_keys",
+          value_parser = value::list(value::percent_as_share))]
+    #[arg(help_heading = "Load", long_help, help = "Percentage of operations on one shared key")]
+    pub(crate) conflicts: Option<Box<[f64]>>,
+
     /// Number of nodes that a transaction touches (twophase, threephase); its key decides which. With
     /// `--shards`, the number of its keys [default: `--nodes`]
-    #[arg(long, value_name = "K", value_parser = value::count::<u16>(1..=31))]
+    #[arg(long, value_name = "K", value_parser = value::list(value::count::<u16>(1..=31)))]
     #[arg(help_heading = "Load", long_help, help = "Nodes that a transaction touches")]
-    pub(crate) participants: Option<u16>,
+    pub(crate) participants: Option<Box<[u16]>>,
 
     /// Fraction of operations that are reads
     #[arg(long, value_name = "F", default_value = "0", value_parser = value::fractions(value::share))]

@@ -3,9 +3,10 @@
 mod cluster;
 mod sim;
 mod study;
+pub(crate) mod value;
 
 pub(crate) use cluster::ClusterFlags;
-pub(crate) use consensus_node::flags::{Coordinator, Durability, value};
+pub(crate) use consensus_node::flags::{Coordinator, Durability};
 pub(crate) use sim::SimFlags;
 pub(crate) use study::{Study, StudyFlags};
 
@@ -259,7 +260,7 @@ mod tests {
         );
         assert_eq!((flags.payload[0], flags.keys[0]), (65_536, 10_000));
         assert_eq!(flags.clients[..], [1000]);
-        assert_eq!((flags.read_ratio[0], flags.rate), (0.95, Some(5000.0)));
+        assert_eq!((flags.read_ratio[0], flags.rate.as_deref()), (0.95, Some(&[5000.0][..])));
         assert_eq!(flags.snapshot_bytes, 1 << 20);
         assert_eq!(flags.durability, Durability::Memory);
     }

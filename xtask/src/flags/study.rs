@@ -87,7 +87,7 @@ pub(crate) enum Study {
     Throughput,
     /// Latency of a single client's writes and reads
     Latency,
-    /// Goodput and livelock when proposers at several nodes write one key
+    /// Goodput and livelock when proposers at several nodes write one key, always or sometimes
     Contention,
     /// Outages and transactions in doubt after the leader is killed
     Failover,

@@ -214,7 +214,7 @@ mod tests {
         };
         assert_eq!(
             section_names("size Contention,size"),
-            ["contention", "contention-delayed", "size"]
+            ["contention", "contention-delayed", "contention-conflicts", "size"]
         );
         assert_eq!(section_names("failover --duration 100ms"), ["failover"]);
         assert!(!section_names("--duration 100ms").contains(&"contention"));

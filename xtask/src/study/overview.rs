@@ -1,6 +1,8 @@
-//! The table of `cargo xtask cluster` without flags: one point of each of three studies.
+//! The table of `cargo xtask cluster` without flags: one point of each of four questions.
 
-use super::questions::{CONTENTION, CONTENTION_TIMEOUT_MS, LATENCY, THROUGHPUT, command};
+use super::questions::{
+    CONFLICTS, CONTENTION, CONTENTION_TIMEOUT_MS, LATENCY, THROUGHPUT, command,
+};
 use crate::{
     algorithms::Catalogue,
     cluster::{Batch, Hosts},
@@ -17,38 +19,38 @@ pub(crate) fn is_requested(command: &str) -> bool {
     flags_of(command).iter().all(|(flag, _)| OUTPUT_FLAGS.contains(flag))
 }
 
-/// Measures the three loads.
+/// Measures the loads.
 pub(crate) async fn measure(seed: u64, catalogue: Catalogue) -> anyhow::Result<Overview> {
-    let [throughput, latency, contention] = plan(seed, catalogue)?;
+    let [throughput, latency, contention, conflicts] = plan(seed, catalogue)?;
     let hosts = Hosts::default();
     eshowln!("measuring throughput, commit latency and a hot key, for less than a minute");
-    Ok(Overview::new(
+    let mut overview = Overview::new(
         throughput.run(&hosts, |_| {}).await,
         latency.run(&hosts, |_| {}).await,
         contention.run(&hosts, |_| {}).await,
-    ))
+    );
+    overview.conflicts = Some(conflicts.run(&hosts, |_| {}).await);
+    Ok(overview)
 }
 
-fn plan(seed: u64, catalogue: Catalogue) -> anyhow::Result<[Batch; 3]> {
+fn plan(seed: u64, catalogue: Catalogue) -> anyhow::Result<[Batch; 4]> {
     let algorithms = catalogue.variants("all", Defaults::Keep)?;
     let batch = |question: &super::Question, point: &str| {
         let mut specs = Vec::new();
         for algorithm in algorithms.chunks(1) {
-            let prepared = question.variant_specs_for(algorithm).into_iter().enumerate();
-            let shown =
-                prepared.filter(|(index, spec)| *index == 0 || spec.contains("backoff=none"));
-            specs.extend(shown.map(|(_, spec)| spec));
+            let prepared = question.variant_specs_for(algorithm);
+            let without_backoff = prepared.iter().find(|spec| spec.contains("backoff=none"));
+            specs.extend(prepared.first().into_iter().chain(without_backoff).cloned());
         }
-        let flags = format!("{} {point} --warmup {}", question.flags, question.warmup_s);
+        let flags = format!("{} {point}", question.flags);
         Batch::new(&[command(&specs, &flags)], &[], seed, catalogue)
     };
+    let contended = format!("--warmup 0.25 --timeout {}s", CONTENTION_TIMEOUT_MS as f64 / 1e3);
     Ok([
-        batch(&THROUGHPUT, "--clients 1024 --duration 1.5")?,
-        batch(&LATENCY, "--duration 0.75")?,
-        batch(
-            &CONTENTION,
-            &format!("--proposers 8 --duration 1.5 --timeout {CONTENTION_TIMEOUT_MS}"),
-        )?,
+        batch(&THROUGHPUT, "--clients 1024 --warmup 0.5 --duration 1.5")?,
+        batch(&LATENCY, "--warmup 0.25 --duration 0.5")?,
+        batch(&CONTENTION, &format!("--proposers 8 --duration 1.5 {contended}"))?,
+        batch(&CONFLICTS, &format!("--conflicts 0 --duration 0.75 {contended}"))?,
     ])
 }
 
@@ -69,7 +71,7 @@ mod tests {
     #[test]
     fn each_cell_takes_one_short_run() {
         let batches = plan(7, Catalogue::of::<Shipped>()).expect("valid loads");
-        assert_eq!(batches.each_ref().map(Batch::run_count), [5, 5, 8]);
+        assert_eq!(batches.each_ref().map(Batch::run_count), [5, 5, 8, 5]);
         assert!(batches.iter().map(Batch::load_time).sum::<Duration>() < Duration::from_secs(35));
     }
 }

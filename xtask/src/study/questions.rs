@@ -33,6 +33,7 @@ const CONTENTION_VARIANTS: &str = "paxos,paxos:backoff=exponential,paxos:backoff
                           twophase:coordinator=any,\
                           twophase:coordinator=any+locks=wait_die,\
                           twophase:backoff=none+coordinator=any,\
+                          twophase:backoff=none+coordinator=any+locks=wait_die,\
                           threephase:coordinator=any+mode=quorum,\
                           threephase:backoff=none+coordinator=any+mode=quorum";
 /// Eight clients queue for one key, so their default timeout is longer.
@@ -97,14 +98,29 @@ pub(super) const CONTENTION: Question = Question {
     title: "Contention over delayed links",
     text: "Eight clients write the same key, through 1 to 8 of nine nodes. A round trip between nodes \
            takes 10 ms, also for a client that calls another node than its own. Which algorithms keep \
-           making progress? Paxos proposers take turns and aborted transactions back off, unless the \
-           option backoff says otherwise.",
+           making progress? Unless an option says otherwise, Paxos proposers take turns, locks are \
+           no-wait, and aborted transactions back off. With coordinator=any, each proposer coordinates.",
     variants: CONTENTION_VARIANTS,
     flags: "--nodes 9 --clients 8 --keys 1 --link delay=5ms",
     detail_flags: "--proposers 1,4,8",
     warmup_s: 0.5,
     duration_s: 2.0,
     repeat: 1,
+};
+
+/// Its point without conflicts is the baseline of [`CONTENTION`], so both have the same cluster and clients.
+pub(super) const CONFLICTS: Question = Question {
+    name: "contention-conflicts",
+    title: "Conflicts",
+    text: "The same clients, through eight nodes, send a share of their writes to one key, and the rest \
+           to keys of their own. How much goodput does each algorithm lose?",
+    variants: "paxos,multipaxos,raft,twophase:coordinator=any,twophase:coordinator=any+locks=wait_die,\
+               threephase:coordinator=any+mode=quorum",
+    flags: "--nodes 9 --clients 8 --proposers 8 --link delay=5ms",
+    detail_flags: "--conflicts 0,2,10,50,100",
+    warmup_s: 0.25,
+    duration_s: 1.25,
+    ..CONTENTION
 };
 
 /// Runs only on request: on shared cores it mostly measures the CPU time of nine nodes.
@@ -118,11 +134,12 @@ pub(super) const LOOPBACK_CONTENTION: Question = Question {
 };
 
 /// All sections, in the order of the page.
-pub(super) const QUESTIONS: [Question; 9] = [
+pub(super) const QUESTIONS: [Question; 10] = [
     THROUGHPUT,
     LATENCY,
     LOOPBACK_CONTENTION,
     CONTENTION,
+    CONFLICTS,
     Question {
         study: Study::Failover,
         name: "failover",
@@ -145,8 +162,9 @@ pub(super) const QUESTIONS: [Question; 9] = [
         text: "Which share of their healthy rate do five nodes keep, once any failover is over? 16 \
                clients write 1 KiB, and a round trip takes 20 ms. The slow disk (200 ms), the pause and \
                the isolation hit node 1, which leads or coordinates. When partly connected, only a node \
-               that lacks the newest writes reaches a majority. Lossy links drop 5 %. Full links carry \
-               1 Mbit/s, which is a larger share of a slower algorithm's rate. When overloaded, 512 \
+               that lacks the newest writes reaches a majority. Lossy links drop 5 %, which QUIC's \
+               congestion control turns into a limit on bytes for any algorithm. Full links carry \
+               1 Mbit/s. Both limits are a larger share of a slower algorithm's rate. When overloaded, 512 \
                clients with a timeout of a second share those links: the share would be the same if \
                no work were wasted.",
         variants: ALL_ALGORITHMS,
@@ -213,6 +231,7 @@ impl Question {
         match self.study {
             Study::Throughput => Topic::Peak,
             Study::Latency => Topic::Latency,
+            Study::Contention if self.name == CONFLICTS.name => Topic::Conflicts,
             Study::Contention => Topic::Contention {
                 timeout_ms: study_flags.timeout_ms.unwrap_or(CONTENTION_TIMEOUT_MS),
             },

@@ -165,3 +165,17 @@ fn node_with_shards_is_readmitted() {
                  --fault readmit:1@200ms";
     assert_readmitted(flags);
 }
+
+#[test]
+fn transactions_conflict_only_on_the_shared_key() {
+    let directory = TestDir::new();
+    let flags = "--algorithm twophase --conflicts 0,100 --clients 8 --link delay=1ms \
+                 --duration 500ms --no-baselines";
+    let runs = cluster_runs(flags, &directory);
+    assert_eq!(runs[0]["swept"], json!(["conflicts"]));
+    assert_eq!([&runs[0]["load"]["conflicts"], &runs[1]["load"]["conflicts"]], [0.0, 1.0]);
+    let retries = |run: &Value| run["per_operation"]["retries"].as_f64();
+    assert!(retries(&runs[0]) < retries(&runs[1]), "{runs:?}");
+    let page = fs::read_to_string(directory.path().join("report.html")).expect("it was written");
+    assert!(page.contains("by conflicts"));
+}

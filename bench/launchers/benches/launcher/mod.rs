@@ -39,10 +39,19 @@ pub(crate) fn compare(groups: &[&str]) {
 
 /// Prints the results that Criterion has saved since a given time.
 pub(crate) fn print_tables(since: SystemTime) {
+    print_saved("tables", since);
+}
+
+/// Prints the summary of those results.
+pub(crate) fn print_summary(since: SystemTime) {
+    print_saved("summary", since);
+}
+
+fn print_saved(group: &str, since: SystemTime) {
     if session::is_measuring() {
         let since = since.duration_since(SystemTime::UNIX_EPOCH);
         let since_unix_nanos = since.unwrap_or_default().as_nanos();
-        run_or_exit(command("tables").env("BENCH_SINCE", since_unix_nanos.to_string()));
+        run_or_exit(command(group).env("BENCH_SINCE", since_unix_nanos.to_string()));
     }
 }
 

@@ -45,22 +45,17 @@ fn ratio(faster: &RunGroup<'_>, slower: &RunGroup<'_>) -> Option<f64> {
     ratio.is_normal().then_some(ratio)
 }
 
-/// `ranked_groups` has at least one group, the best first.
-pub(super) fn sentence(ranked_groups: &[&RunGroup<'_>]) -> String {
+/// `ranked_groups` has at least one group, the best first. None if there is nothing to compare.
+pub(super) fn sentence(ranked_groups: &[&RunGroup<'_>]) -> Option<String> {
     let best_group = ranked_groups[0];
     if ranked_groups.iter().all(|group| group.goodput() == 0.0) {
         let names: Vec<_> = ranked_groups.iter().map(|group| group.first().title()).collect();
-        return format!("{} completed no operation.", join_with_and(&names));
+        return Some(format!("{} completed no operation.", join_with_and(&names)));
     }
     let (tied_groups, slower_groups) = ranked_groups
         .split_at(ranked_groups.partition_point(|group| group.rank == best_group.rank));
     let mut text = match (tied_groups, slower_groups) {
-        ([_], []) => {
-            return format!(
-                "{} has no rival under the same conditions.",
-                describe_group(best_group)
-            );
-        }
+        ([_], []) => return None,
         ([_], _) => format!("{} leads.", describe_group(best_group)),
         _ => tie_sentence(tied_groups),
     };
@@ -69,7 +64,7 @@ pub(super) fn sentence(ranked_groups: &[&RunGroup<'_>]) -> String {
         .first()
         .and_then(|runner_up| tied_groups.iter().find(|group| group.is_ahead_of(runner_up)));
     let Some(winner) = winner else {
-        return text;
+        return Some(text);
     };
     let runner_up = slower_groups[0];
     let slowest = slower_groups[1..].iter().copied().rfind(|group| winner.is_ahead_of(group));
@@ -92,7 +87,7 @@ pub(super) fn sentence(ranked_groups: &[&RunGroup<'_>]) -> String {
         " {subject} beats {}, which exceeds {noise_phrase}.",
         join_with_and(&margins)
     ));
-    text
+    Some(text)
 }
 
 fn tie_sentence(tied_groups: &[&RunGroup<'_>]) -> String {

@@ -5,7 +5,7 @@ use crate::report::{
     chart::Style,
     compare::Diff,
     csv,
-    model::{FaultReport, Latency, Report, Run, Setting, Site},
+    model::{DefectKind, FaultReport, Latency, Report, Run, Setting, Site},
     study::{Experiment, Study},
 };
 
@@ -74,8 +74,6 @@ fn every_output_opens_with_the_leader_and_its_margin_and_guesses_no_cause() {
 #[test]
 fn an_ordinary_gap_between_operations_is_no_outage() {
     for (kind, outage_ms, timeouts, phrase) in [
-        ("slowdisk", 6.0, 0, "service continued"),
-        ("kill", 6.0, 0, "service continued"),
         ("kill", 6.0, 1, "an outage of 6 ms"),
         ("kill", 300.0, 0, "an outage of 300 ms"),
         ("slowdisk", 300.0, 0, "a longest gap of 300 ms"),
@@ -85,6 +83,52 @@ fn an_ordinary_gap_between_operations_is_no_outage() {
         let run = Run { faults: vec![fault], timeouts, ..run("raft", 1_000.0) };
         assert_concludes(&report([run]), &[phrase]);
     }
+}
+
+/// A slow disk stretches the median together with the gaps, so they cannot show that it did no harm.
+#[test]
+fn a_fault_without_an_outage_is_not_called_harmless() {
+    for kind in ["slowdisk", "kill"] {
+        let fault =
+            FaultReport { kind: kind.into(), outage_ms: Some(6.0), ..FaultReport::default() };
+        let report = report([Run { faults: vec![fault], ..run("twophase", 26.0) }]);
+        assert_eq!(report.conclusions(), [""; 0]);
+    }
+}
+
+#[test]
+fn a_sweep_of_rates_is_drawn_through_overload() {
+    let at_rate = |rate: f64, defect| {
+        modified_run(run("raft", rate.min(2_000.0)), |run| {
+            run.rate = Some(rate);
+            run.swept = vec![Setting::Rate];
+            if let Some(kind) = defect {
+                run.invalidate(kind, "reason".into());
+            }
+        })
+    };
+    let report = report([
+        at_rate(1_000.0, None),
+        at_rate(4_000.0, Some(DefectKind::Overloaded)),
+        at_rate(8_000.0, Some(DefectKind::Starved)),
+    ]);
+    let svg = report.sweep_svg(&[Figure::Goodput]).unwrap();
+    assert!(svg.contains("<title>raft, 4 000 /s offered: 2 000</title>"), "{svg}");
+    assert!(svg.contains("Ring: overloaded") && !svg.contains("8 000 /s offered"), "{svg}");
+}
+
+#[test]
+fn all_nodes_are_one_point_in_a_sweep_of_participants() {
+    let with_participants = |participants| {
+        modified_run(run("twophase", 1_000.0), |run| {
+            run.nodes = 5;
+            run.load.participants = participants;
+            run.swept = vec![Setting::Participants];
+        })
+    };
+    let report = report([with_participants(Some(2)), with_participants(None)]);
+    let svg = report.sweep_svg(&[Figure::Goodput]).unwrap();
+    assert!(svg.contains("2 participants: ") && svg.contains("5 participants: "), "{svg}");
 }
 
 #[test]
@@ -119,7 +163,6 @@ fn the_latency_of_the_few_transactions_that_committed_is_marked() {
     assert!(twophase_run.verdict.reasons.iter().any(|reason| reason.starts_with("aborts: ")));
     assert!(twophase_run.preview().ends_with("(99 % aborted)"));
     let report = report([twophase_run, run("paxos", 1_000.0)]);
-    assert_concludes(&report, &["twophase aborted 99 % of its transactions"]);
     assert!(row(&report, "twophase").contains("5.00 ms*"));
     assert!(!row(&report, "paxos").contains('*'));
     assert!(report.plain_html().contains("5.00 ms*"));
@@ -132,7 +175,6 @@ fn an_algorithm_that_ignored_the_read_ratio_is_not_ranked() {
     let raft_run = Run { read_ratio: 0.9, ..run("raft", 20_000.0) };
     // The second is a report of an older release, which has no warning.
     for report in [report([run_with_warning]), report([run("twophase", 90_000.0), raft_run])] {
-        assert_concludes(&report, &["twophase ignored --read-ratio"]);
         let row = row(&report, "twophase");
         assert!(row.contains("writes only") && !row.contains('#'), "{row}");
     }
@@ -145,7 +187,6 @@ fn reads_and_writes_have_separate_latencies() {
         Run { read_ratio: 0.5, reads_us: Some(Latency { p50, ..run.latency_us }), ..run }
     };
     let report = report([run_with_reads("paxos", 900), run_with_reads("raft", 40)]);
-    assert_concludes(&report, &["Median read latency: raft 40 µs, paxos 900 µs."]);
     assert!(row(&report, "raft").contains(" 40 µs "));
     assert!(report.plain_html().contains("\"read p50\"><span class=\"whole\">40 µs"));
 }
@@ -288,7 +329,12 @@ fn region_names_are_in_every_output_and_stay_text() {
 fn a_study_has_the_conclusions_of_each_section_and_explains_a_term_once() {
     let sections = [
         Experiment::new("contention", "Contention", "Who <wins>?", proposer_sweep_report()),
-        Experiment::new("latency", "Latency", "How fast?", report([run("raft", 9.0)])),
+        Experiment::new(
+            "latency",
+            "Latency",
+            "How fast?",
+            report([run("raft", 9.0), run("paxos", 4.0)]),
+        ),
     ];
     let study = Study::new("cargo xtask study", &sections);
     let page = study.to_html();

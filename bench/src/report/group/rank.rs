@@ -2,7 +2,7 @@
 
 use super::{CONFIDENCE, RunGroup};
 use crate::{
-    report::model::{Loop, Run, Setting},
+    report::model::{Loop, Run},
     statistics::{self, student},
 };
 use std::cmp::Ordering;
@@ -69,9 +69,7 @@ impl RunGroup<'_> {
     /// are noise.
     fn ranked_by(&self) -> RankCriterion {
         let run = self.first();
-        // A sweep of proposers measures contention, and its sites are alike.
-        let has_distant_sites = run.sites.len() > 1
-            && (!run.regions.is_empty() || !run.swept.contains(&Setting::Proposers));
+        let has_distant_sites = run.sites.len() > 1 && !run.has_alike_sites();
         let is_complete = RankCriterion::IncompleteShare.median_score(self) <= MAX_INCOMPLETE_SHARE;
         match run.mode {
             Loop::Closed if !has_distant_sites => RankCriterion::Throughput,

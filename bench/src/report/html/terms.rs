@@ -9,7 +9,7 @@ use maud::{Markup, html};
 /// A term, whether a group uses it, and its meaning.
 type Term = (&'static str, fn(&RunGroup<'_>) -> bool, &'static str);
 
-const TERMS: [Term; 19] = [
+const TERMS: [Term; 20] = [
     (
         "fsync",
         |group| group.first().durability == Durability::Fsync,
@@ -65,6 +65,11 @@ const TERMS: [Term; 19] = [
         "proposers",
         |group| group.first().swept.contains(&crate::report::model::Setting::Proposers),
         "The number of nodes that have clients. In Paxos each of them proposes by itself.",
+    ),
+    (
+        "conflicts",
+        |group| group.first().load.conflicts.is_some(),
+        "The share of operations on one shared key. The others use keys of their own client.",
     ),
     (
         "retries/op",

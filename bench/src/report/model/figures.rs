@@ -90,6 +90,19 @@ pub struct GeneratorCpu {
     pub is_limit: bool,
 }
 
+/// The times within the measurement window at which the clients' machine stood still, as a virtual
+/// machine does at its CPU quota. A thread that sleeps in short steps notices them by waking late.
+#[derive(Clone, Copy, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Pauses {
+    /// The number of pauses.
+    pub count: u64,
+    /// Their total length in milliseconds.
+    pub total_ms: f64,
+    /// The length of the longest in milliseconds.
+    pub longest_ms: f64,
+}
+
 /// The operations that ended within one second of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TimelinePoint {

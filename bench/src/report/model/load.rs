@@ -1,6 +1,7 @@
 //! How the load of a run was generated.
 
-use crate::report::number::{count_with_noun, percent};
+use super::Setting;
+use crate::report::{conditions::phrase, number::percent};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -10,7 +11,8 @@ use std::collections::BTreeSet;
 #[serde(default)]
 #[non_exhaustive]
 pub struct Load {
-    /// Increases when the same flags produce a different load. It is 1 up to release 0.1.2.
+    /// Increases when the same flags produce a different load. It is 1 up to release 0.1.2. The load
+    /// on shards has been 3 since 0.1.5.
     pub version: u32,
     /// The number of nodes, or of keys on shards, that a transaction touches. Absent if it equals
     /// the number of nodes.
@@ -19,12 +21,16 @@ pub struct Load {
     /// The share of operations that use a key of their client's site. Absent if keys have no site.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub site_keys: Option<f64>,
+    /// The share of operations that use the one shared key, from 0 to 1. The others use keys of their
+    /// own client. Absent if all clients use all keys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub conflicts: Option<f64>,
 }
 
 /// The load of a report that does not describe its own.
 impl Default for Load {
     fn default() -> Self {
-        Self { version: 1, participants: None, site_keys: None }
+        Self { version: 1, participants: None, site_keys: None, conflicts: None }
     }
 }
 
@@ -41,10 +47,21 @@ impl Load {
 
     /// The settings that differ from their defaults: `2 participants`.
     pub(crate) fn phrases(&self) -> Vec<String> {
-        let Self { version: _, participants, site_keys } = self;
-        let participants = participants.map(|count| count_with_noun(count.into(), "participant"));
-        let site_keys = site_keys.map(|share| format!("{} site keys", percent(share)));
-        participants.into_iter().chain(site_keys).collect()
+        self.phrases_without(&[])
+    }
+
+    /// The same, without the `omitted` settings.
+    pub(crate) fn phrases_without(&self, omitted: &[Setting]) -> Vec<String> {
+        let Self { version: _, participants, site_keys, conflicts } = self;
+        let describe = |setting, value: Option<f64>| {
+            value.filter(|_| !omitted.contains(&setting)).map(|value| phrase(setting, value))
+        };
+        let phrases = [
+            describe(Setting::Participants, participants.map(f64::from)),
+            site_keys.map(|share| format!("{} site keys", percent(share))),
+            describe(Setting::Conflicts, conflicts.map(to_percent)),
+        ];
+        phrases.into_iter().flatten().collect()
     }
 
     /// The differences from another load, with both values: `load version 1 and 2`.
@@ -63,4 +80,9 @@ impl Load {
         };
         field_names.into_iter().filter_map(describe_difference).collect()
     }
+}
+
+/// Rounds to three decimals, because 0.29 × 100 is 28.999999999999996.
+pub(super) fn to_percent(share: f64) -> f64 {
+    (share * 1e5).round() / 1e3
 }

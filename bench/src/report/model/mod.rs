@@ -13,7 +13,9 @@ mod settings;
 mod verdict;
 
 pub use fault::{FaultReport, InDoubt, Outage, Progress, Recovery, SiteOutage};
-pub use figures::{Floor, GeneratorCpu, Latency, PerOperation, Site, Stages, TimelinePoint};
+pub use figures::{
+    Floor, GeneratorCpu, Latency, Pauses, PerOperation, Site, Stages, TimelinePoint,
+};
 pub use load::Load;
 pub use run::Run;
 pub use search::{Search, SearchStep};
@@ -47,7 +49,7 @@ pub struct Report {
     pub overview: Option<Box<Overview>>,
 }
 
-/// The three loads behind the table of throughput, commit latency and livelock.
+/// The loads behind the table of throughput, commit latency and livelock.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Overview {
@@ -57,6 +59,10 @@ pub struct Overview {
     pub latency: Report,
     /// Clients at several nodes that write one key, with and without back-off.
     pub contention: Report,
+    /// The clients of `contention` with keys of their own, in runs whose [`Load::conflicts`] is zero.
+    /// Reports up to release 0.1.4 have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conflicts: Option<Report>,
 }
 
 impl Report {

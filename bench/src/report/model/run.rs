@@ -2,7 +2,7 @@
 
 use super::{
     BestLeader, CheckReport, Defect, Durability, FaultReport, Floor, GeneratorCpu, Latency, Load,
-    Loop, PerOperation, Progress, Setting, Site, Split, Stages, TimelinePoint, Verdict,
+    Loop, Pauses, PerOperation, Progress, Setting, Site, Split, Stages, TimelinePoint, Verdict,
     settings::{deserialize_split, serialize_split},
 };
 use crate::{
@@ -112,6 +112,10 @@ pub struct Run {
     /// The load generator's CPU time. None if it is unknown, as for clients on other machines.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generator_cpu: Option<GeneratorCpu>,
+    /// The pauses of the clients' machine; of several machines, the one that paused longest in total.
+    /// None if they were not measured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pauses: Option<Pauses>,
     /// In a study of resilience, the name of the adverse condition. None for the healthy cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub condition: Option<String>,
@@ -218,6 +222,7 @@ impl Default for Run {
             defect: None,
             idle_cores: None,
             generator_cpu: None,
+            pauses: None,
             condition: None,
             sustained: false,
             in_flight: f64::NAN,

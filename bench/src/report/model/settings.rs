@@ -1,6 +1,7 @@
 //! The settings of a run.
 
-use super::Run;
+use super::{Run, load::to_percent};
+use crate::algorithms::Coordinator;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
 
@@ -43,6 +44,12 @@ pub enum Setting {
     Payload,
     /// `--read-ratio`.
     ReadRatio,
+    /// `--conflicts`, in percent.
+    Conflicts,
+    /// `--rate`: the offered load. A closed loop has the value 0.
+    Rate,
+    /// `--participants`.
+    Participants,
 }
 
 impl Setting {
@@ -57,6 +64,9 @@ impl Setting {
             Self::Zipf => "zipf",
             Self::Payload => "payload",
             Self::ReadRatio => "read ratio",
+            Self::Conflicts => "conflicts",
+            Self::Rate => "offered load",
+            Self::Participants => "participants",
         }
     }
 }
@@ -74,7 +84,26 @@ impl Run {
             Setting::Zipf => self.zipf,
             Setting::Payload => self.payload.into(),
             Setting::ReadRatio => self.read_ratio,
+            Setting::Conflicts => self.load.conflicts.map_or(0.0, to_percent),
+            Setting::Rate => self.rate.unwrap_or(0.0),
+            Setting::Participants => {
+                self.load.participants.map_or_else(|| self.data_node_count().into(), f64::from)
+            }
         }
+    }
+
+    /// The nodes without those that only coordinate.
+    fn data_node_count(&self) -> u32 {
+        let mut placements = [Coordinator::Apart, Coordinator::Replicated].into_iter();
+        let placement =
+            placements.find(|placement| self.coordinator.as_deref() == Some(placement.word()));
+        self.nodes.saturating_sub(placement.map_or(0, |placement| placement.nodes().into()))
+    }
+
+    /// Whether its sites exist only to make several nodes contend, and are otherwise alike.
+    pub(crate) fn has_alike_sites(&self) -> bool {
+        self.regions.is_empty()
+            && (self.swept.contains(&Setting::Proposers) || self.load.conflicts.is_some())
     }
 }
 

@@ -12,7 +12,7 @@ use crate::report::{
     conditions::{phrase, printable},
     group::{Family, RunGroup, groups},
     model::{Report, Run, Setting},
-    number::{count_with_noun, join_with_and, percent, short_time},
+    number::{count_with_noun, join_with_and, percent, rough_percent, short_time},
 };
 
 /// Explains the notation of the answers.
@@ -50,6 +50,7 @@ impl<'a> Answer<'a> {
             Topic::Locality => results.locality(),
             Topic::Latency => results.latency(),
             Topic::Contention { timeout_ms } => results.contention(timeout_ms),
+            Topic::Conflicts => results.conflicts(),
             Topic::Failover { downtime_ms } => results.failover(downtime_ms),
             Topic::Regions => results.regions(),
             Topic::Size => results.cluster_size(report.environment.hosts.len()),
@@ -87,6 +88,7 @@ impl<'g, 'a> Results<'g, 'a> {
         let axis = match topic {
             Topic::Contention { .. } => Setting::Proposers,
             Topic::Size => Setting::Nodes,
+            Topic::Conflicts => Setting::Conflicts,
             _ => Setting::Clients,
         };
         let (mut rows, mut values) = (Vec::<Vec<&RunGroup<'_>>>::new(), Vec::new());
@@ -152,6 +154,16 @@ impl<'g, 'a> Results<'g, 'a> {
         )
     }
 
+    fn conflicts(&self) -> Draft {
+        let shares = self.shares_of_lowest(rough_percent);
+        let sentence = format!(
+            "Rate kept with {}: {}.",
+            phrase(self.axis, self.highest_value),
+            shares.join(", ")
+        );
+        (vec![(!shares.is_empty()).then_some(sentence)], self.columns(&self.goodput_columns()))
+    }
+
     fn failover(&self, downtime_ms: u64) -> Draft {
         let count_kills = |group: &RunGroup<'_>| -> usize {
             group.runs.iter().map(|run| Measure::WriteOutage.samples(run).len()).sum()
@@ -206,14 +218,19 @@ impl<'g, 'a> Results<'g, 'a> {
         )
     }
 
-    fn cluster_size(&self, host_count: usize) -> Draft {
+    /// The name of each row, with its goodput at the highest value as a share of that at the lowest.
+    fn shares_of_lowest(&self, format_share: fn(f64) -> String) -> Vec<String> {
         let describe_share = |row: &Vec<&'g RunGroup<'a>>| {
-            let goodput = |nodes| Measure::Goodput.median_of(self.group_at(row, nodes)?);
+            let goodput = |value| Measure::Goodput.median_of(self.group_at(row, value)?);
             let share = goodput(self.highest_value)?
                 / goodput(self.lowest_value).filter(|rate| *rate > 0.0)?;
-            Some(format!("{} {}", self.short_name(row[0].first()), percent(share)))
+            Some(format!("{} {}", self.short_name(row[0].first()), format_share(share)))
         };
-        let shares: Vec<_> = self.rows.iter().filter_map(describe_share).collect();
+        self.rows.iter().filter_map(describe_share).collect()
+    }
+
+    fn cluster_size(&self, host_count: usize) -> Draft {
+        let shares = self.shares_of_lowest(percent);
         let sentence = format!(
             "Throughput of {} relative to {}, on {} (not ranked): {}.",
             phrase(self.axis, self.highest_value),
@@ -368,7 +385,7 @@ impl<'g, 'a> Results<'g, 'a> {
 
 /// The name of a row: the variant, and any special settings of its load.
 pub(in crate::report) fn row_title(run: &Run) -> String {
-    [vec![run.title()], run.load.phrases()].concat().join(", ")
+    [vec![run.title()], run.load.phrases_without(&run.swept)].concat().join(", ")
 }
 
 pub(super) fn lacks_backoff(run: &Run) -> bool {

@@ -1,4 +1,4 @@
-//! Throughput, commit latency and livelock in one table, and in three charts.
+//! Throughput, commit latency and contention in one table, and in three charts.
 
 use super::{
     answer::{Answer, Cell, Column, lacks_backoff, largest, peak::Peak},
@@ -8,9 +8,11 @@ use super::{
 };
 use crate::report::{
     chart::Style,
-    conditions::phrase,
+    conditions::{phrase, printable},
+    flags_of,
     group::{RunGroup, groups},
     model::{Overview, Report, Run, Setting},
+    number::{format_rate, join_with_and, rough_percent, short_time, two_digits},
     table::wrap_paragraph,
 };
 use maud::{Markup, html};
@@ -18,24 +20,28 @@ use maud::{Markup, html};
 /// Jain's index if half of the clients complete all operations.
 const FAIRNESS_MIN: f64 = 0.5;
 
+/// The unit of the hot key's columns, if the rate without conflicts is known.
+const SHARE_UNIT: &str = "rate kept";
+
 const CHART_WIDTH: usize = 380;
 const HEADING_HEIGHT: usize = 52;
 const ROW_HEIGHT: usize = 42;
 const BAR_HEIGHT: usize = 17;
 const LABEL_WIDTH: f64 = 100.0;
-const FULL_BAR_WIDTH: f64 = 195.0;
+const FULL_BAR_WIDTH: f64 = 180.0;
 
 impl Overview {
     /// An overview of these measurements.
     #[must_use]
     pub const fn new(throughput: Report, latency: Report, contention: Report) -> Self {
-        Self { throughput, latency, contention }
+        Self { throughput, latency, contention, conflicts: None }
     }
 
-    /// The runs of all three loads.
+    /// The runs of all loads.
     pub fn runs(&self) -> impl Iterator<Item = &Run> {
         [&self.throughput, &self.latency, &self.contention]
             .into_iter()
+            .chain(&self.conflicts)
             .flat_map(|report| &report.runs)
     }
 
@@ -60,7 +66,10 @@ impl Overview {
                 hot_key_runs.push(run);
             }
         }
-        warnings(self.throughput.runs.iter().chain(&self.latency.runs).chain(&hot_key_runs))
+        let conflict_runs = self.conflicts.iter().flat_map(|report| &report.runs);
+        let baseline_runs = conflict_runs.filter(|run| is_conflict_free(run));
+        let other_runs = self.throughput.runs.iter().chain(&self.latency.runs);
+        warnings(other_runs.chain(&hot_key_runs).chain(baseline_runs))
     }
 
     /// The three charts side by side, as a stand-alone SVG file.
@@ -102,7 +111,8 @@ impl Overview {
         for (group, peak) in loaded.iter_mut().zip(&peaks) {
             *group = peak.as_ref().map(|peak| peak.group).or(*group);
         }
-        let mut rates = Column::new("throughput, writes/s", &loaded, Measure::Goodput);
+        let rate_scale = largest(&loaded, Measure::Goodput);
+        let mut rates = rough_column("throughput, writes/s", &loaded, Measure::Goodput, rate_scale);
         for (cell, peak) in rates.cells.iter_mut().zip(&peaks) {
             if cell.bar_length.is_finite() && peak.as_ref().is_some_and(|peak| !peak.is_confirmed())
             {
@@ -110,60 +120,147 @@ impl Overview {
             }
         }
         let idle = select(&latency, &rows, None);
-        let latency_scale = largest(&idle, Measure::WriteP99);
+        let latency_scale = largest(&idle, Measure::WriteTail).max(largest(&idle, Measure::Write));
         let with_backoff = select(&contention, &rows, Some(true));
         let without_backoff = select(&contention, &rows, Some(false));
-        let rate_scale = largest(&with_backoff, Measure::Goodput)
+        let mut conflict_free = self.conflicts.as_ref().map(groups).unwrap_or_default();
+        conflict_free.retain(|group| is_conflict_free(group.first()));
+        let baselines = self.conflicts.as_ref().map(|_| select(&conflict_free, &rows, Some(true)));
+        let hot_key_scale = largest(&with_backoff, Measure::Goodput)
             .max(largest(&without_backoff, Measure::Goodput));
-        let mut livelocks = Column::with_scale(
-            "hot key, no back-off",
-            &without_backoff,
-            Measure::Goodput,
-            rate_scale,
-        );
-        let mut has_rows_without_retries = false;
+        let hot_key_column = |policy: &str, groups: &[Option<&RunGroup<'_>>]| match &baselines {
+            Some(baselines) => {
+                share_column(&format!("hot key, {SHARE_UNIT} {policy}"), groups, baselines)
+            }
+            None => {
+                let title = format!("hot key, writes/s {policy}");
+                Column::with_scale(&title, groups, Measure::Goodput, hot_key_scale)
+            }
+        };
+        let mut hot_key_rates = hot_key_column("with back-off", &with_backoff);
+        let has_unfair_rates = mark_unfair(&mut hot_key_rates, &with_backoff);
+        let mut livelocks = hot_key_column("without back-off", &without_backoff);
         for (index, cell) in livelocks.cells.iter_mut().enumerate() {
             let retries = with_backoff[index].and_then(|group| Measure::Retries.median_of(group));
             if without_backoff[index].is_none() && retries == Some(0.0) {
-                *cell = Cell::without_bar(Some("not applicable".to_owned()));
-                has_rows_without_retries = true;
+                *cell = Cell::without_bar(Some("never retries".to_owned()));
             }
         }
-        let mut hot_key_rates =
-            Column::with_scale("hot key, writes/s", &with_backoff, Measure::Goodput, rate_scale);
-        let has_unfair_rates = mark_unfair(&mut hot_key_rates, &with_backoff);
         let columns = vec![
             rates,
-            Column::with_scale("latency, median", &idle, Measure::Write, latency_scale),
-            Column::with_scale("latency, p99", &idle, Measure::WriteP99, latency_scale),
+            rough_column("latency, median", &idle, Measure::Write, latency_scale),
+            rough_column("latency, p90", &idle, Measure::WriteTail, latency_scale),
             hot_key_rates,
             livelocks,
         ];
-        let mut text = conditions(&loaded, &with_backoff).unwrap_or_default();
+        let mut lines = Vec::from_iter(self.describe_throughput(&loaded));
+        lines.extend(describe_latency(&idle));
+        lines.extend(self.describe_hot_key(&rows, &with_backoff));
+        lines.extend(describe_livelock(&without_backoff));
         if has_unfair_rates {
-            text.push_str(
-                "\nUnfair: one or a few clients did most of the writes while the others waited.",
+            lines.push(
+                "Unfair: a few clients did most of the writes while the others waited.".into(),
             );
         }
-        if contention.iter().any(|group| group.livelock_count() > 0) {
-            text.push_str(
-                "\nLivelock: competing writes kept aborting each other, and almost none completed.",
-            );
-        }
-        if has_rows_without_retries {
-            text.push_str(
-                "\nNot applicable: no write was retried, so there is no back-off to turn off.",
-            );
-        }
-        let lacks_p99 = |group: &&RunGroup<'_>| {
-            Measure::Write.median_of(group).is_some()
-                && Measure::WriteP99.median_of(group).is_none()
-        };
-        if idle.iter().flatten().any(lacks_p99) {
-            text.push_str("\nA p99 is left out if there were too few writes for it.");
-        }
-        Answer { text, rows, columns }
+        lines.push(
+            "Replication needs a majority, and atomic commit (twophase, threephase) every participant."
+                .into(),
+        );
+        Answer { text: lines.join("\n"), rows, columns }
     }
+
+    fn describe_throughput(&self, loaded: &[Option<&RunGroup<'_>>]) -> Option<String> {
+        let run = loaded.iter().flatten().next()?.first();
+        let clients = if run.sustained {
+            "the sustained peak".to_owned()
+        } else {
+            setting(run, Setting::Clients)
+        };
+        let shares = loaded
+            .iter()
+            .flatten()
+            .map(|group| group.optional_median(|run| Some(run.generator_cpu?.share * 100.0)));
+        let shares = shares.filter(|share| !share.is_nan());
+        let cpu = shares.clone().reduce(f64::min).zip(shares.reduce(f64::max));
+        let cpu = cpu.map(|(low, high)| {
+            format!(" The clients used {low:.0} to {high:.0} % of the CPU time.")
+        });
+        Some(format!(
+            "Throughput: {clients}, {}, {}{}.{}",
+            setting(run, Setting::Nodes),
+            setting(run, Setting::Keys),
+            describe_timeout(&self.throughput),
+            cpu.unwrap_or_default(),
+        ))
+    }
+
+    fn describe_hot_key(
+        &self,
+        rows: &[&Run],
+        contended: &[Option<&RunGroup<'_>>],
+    ) -> Option<String> {
+        let run = contended.iter().flatten().next()?.first();
+        let mut text = format!(
+            "Hot key: {} write one key through {} of {}, on links with {}{}.",
+            setting(run, Setting::Clients),
+            run.setting(Setting::Proposers),
+            setting(run, Setting::Nodes),
+            printable(run.link.as_deref().unwrap_or("no added delay")),
+            describe_timeout(&self.contention),
+        );
+        for (option, algorithms) in added_options(rows, contended) {
+            text.push_str(&format!(" {option} is set for {}.", join_with_and(&algorithms)));
+        }
+        if self.conflicts.is_some() {
+            text.push_str(" 100 % is the rate of the same clients without conflicts.");
+        }
+        Some(text)
+    }
+}
+
+fn is_conflict_free(run: &Run) -> bool {
+    run.load.conflicts == Some(0.0)
+}
+
+/// A column with two significant digits, which is all that the noise between runs leaves.
+fn rough_column(
+    title: &str,
+    groups: &[Option<&RunGroup<'_>>],
+    measure: Measure,
+    full_bar_value: f64,
+) -> Column {
+    let mut column = Column::with_scale(title, groups, measure, full_bar_value);
+    for (cell, group) in column.cells.iter_mut().zip(groups) {
+        if let Some(value) = group.and_then(|group| measure.median_of(group)) {
+            cell.text = match measure {
+                Measure::Goodput => format_rate(two_digits(value)),
+                _ => short_time(two_digits(value)),
+            };
+        }
+    }
+    column
+}
+
+/// The goodput of each group as a share of its baseline's.
+fn share_column(
+    title: &str,
+    groups: &[Option<&RunGroup<'_>>],
+    baselines: &[Option<&RunGroup<'_>>],
+) -> Column {
+    let cell = |(group, baseline): (&Option<&RunGroup<'_>>, &Option<&RunGroup<'_>>)| {
+        let Some((group, baseline)) = group.zip(*baseline) else {
+            return Cell::without_bar(None);
+        };
+        let baseline_rate = Measure::Goodput.median_of(baseline).filter(|rate| *rate > 0.0);
+        let Some((rate, baseline_rate)) = Measure::Goodput.median_of(group).zip(baseline_rate)
+        else {
+            return Cell::without_bar(Some("invalid".to_owned()));
+        };
+        let share = rate / baseline_rate;
+        let mark = if group.livelock_count() > 0 { " (livelock)" } else { "" };
+        Cell { text: rough_percent(share) + mark, bar_length: share.min(1.0) }
+    };
+    Column { title: title.to_owned(), cells: groups.iter().zip(baselines).map(cell).collect() }
 }
 
 /// Marks the rates that a few clients reached by keeping the key to themselves, which is faster than
@@ -204,40 +301,63 @@ fn select<'g, 'a>(
     rows.iter().map(group_of).collect()
 }
 
-fn conditions(
-    loaded: &[Option<&RunGroup<'_>>],
-    contended: &[Option<&RunGroup<'_>>],
-) -> Option<String> {
-    let load = loaded.iter().flatten().next()?.first();
-    let hot_key = contended.iter().flatten().next()?.first();
-    let setting = |run: &Run, setting| phrase(setting, run.setting(setting));
-    let clients = if load.sustained {
-        "the sustained peak".to_owned()
-    } else {
-        setting(load, Setting::Clients)
-    };
-    let shares = loaded
-        .iter()
-        .flatten()
-        .map(|group| group.optional_median(|run| Some(run.generator_cpu?.share * 100.0)));
-    let shares = shares.filter(|share| !share.is_nan());
-    let cpu = shares.clone().reduce(f64::min).zip(shares.reduce(f64::max));
-    let cpu = cpu
-        .map(|(low, high)| format!(" The clients used {low:.0} to {high:.0} % of the CPU time."));
+fn setting(run: &Run, setting: Setting) -> String {
+    phrase(setting, run.setting(setting))
+}
+
+/// Runs do not record the clients' timeout, so it is taken from the command. Empty for the default.
+fn describe_timeout(report: &Report) -> String {
+    let flags = flags_of(report.command.lines().next().unwrap_or_default());
+    let timeout = flags.into_iter().find(|(flag, _)| *flag == "--timeout");
+    timeout.map_or_else(String::new, |(_, value)| format!(", timeout {}", printable(&value)))
+}
+
+fn describe_latency(idle: &[Option<&RunGroup<'_>>]) -> Option<String> {
+    let run = idle.iter().flatten().next()?.first();
     Some(format!(
-        "Throughput: {clients}, {}, {}.{}\n\
-         Latency: one client's commits. Every write has {} and is on disk before its response.\n\
-         Hot key: {} write one key through {} of {}, on links with {}.\n\
-         Replication needs a majority, and atomic commit (twophase, threephase) every participant.",
-        setting(load, Setting::Nodes),
-        setting(load, Setting::Keys),
-        cpu.unwrap_or_default(),
-        setting(load, Setting::Payload),
-        setting(hot_key, Setting::Clients),
-        hot_key.setting(Setting::Proposers),
-        setting(hot_key, Setting::Nodes),
-        hot_key.link.as_deref().unwrap_or("no added delay"),
+        "Latency: {}, {}. Every write has {} and is on disk before its response.",
+        setting(run, Setting::Clients),
+        setting(run, Setting::Keys),
+        setting(run, Setting::Payload),
     ))
+}
+
+/// The options of these groups that the titles of their rows do not show, each with its algorithms.
+fn added_options(rows: &[&Run], groups: &[Option<&RunGroup<'_>>]) -> Vec<(String, Vec<String>)> {
+    let mut options: Vec<(String, Vec<String>)> = Vec::new();
+    for (row, group) in rows.iter().zip(groups) {
+        let group_options = group.iter().flat_map(|group| &group.first().options);
+        for (name, value) in group_options.filter(|(name, _)| !row.options.contains_key(*name)) {
+            let option = printable(&format!("{name}={value}"));
+            match options.iter_mut().find(|(existing, _)| *existing == option) {
+                Some((_, algorithms)) => algorithms.push(row.algorithm.clone()),
+                None => options.push((option, vec![row.algorithm.clone()])),
+            }
+        }
+    }
+    options
+}
+
+/// Names the conditions of the livelocks among these groups, which have no back-off.
+fn describe_livelock(groups: &[Option<&RunGroup<'_>>]) -> Option<String> {
+    let livelocked = || groups.iter().flatten().filter(|group| group.livelock_count() > 0);
+    livelocked().next()?;
+    let mut causes = Vec::new();
+    if livelocked().any(|group| group.first().algorithm == "paxos") {
+        causes.push("Paxos needs several proposers");
+    }
+    let has_no_wait_coordinators = |group: &&RunGroup<'_>| {
+        let options = &group.first().options;
+        options.contains_key("coordinator") && !options.contains_key("locks")
+    };
+    if livelocked().any(has_no_wait_coordinators) {
+        causes.push("transactions need several coordinators and the default no-wait locks");
+    }
+    let mut text = "Livelock: with backoff=none, writes kept aborting each other.".to_owned();
+    if !causes.is_empty() {
+        text.push_str(&format!(" For that, {}.", causes.join(", and ")));
+    }
+    Some(text)
 }
 
 const fn chart_height(answer: &Answer<'_>) -> usize {
@@ -247,10 +367,15 @@ const fn chart_height(answer: &Answer<'_>) -> usize {
 /// The bar charts of an overview's table, as `svg` elements.
 pub(in crate::report) fn overview_charts(answer: &Answer<'_>) -> [Markup; 3] {
     let height = chart_height(answer);
+    let hot_key_caption = if answer.columns[3].title.contains(SHARE_UNIT) {
+        "rate kept, and without back-off below"
+    } else {
+        "writes/s, and without back-off below"
+    };
     let charts = [
         ("Throughput", "writes/s; longer is better", &answer.columns[..1]),
-        ("Commit latency", "median, and p99 below; shorter is better", &answer.columns[1..3]),
-        ("One hot key", "writes/s, and without back-off below", &answer.columns[3..]),
+        ("Commit latency", "median, and p90 below; shorter is better", &answer.columns[1..3]),
+        ("One hot key", hot_key_caption, &answer.columns[3..]),
     ];
     charts.map(|(title, caption, columns)| html! {
         svg role="img" aria-label=(title) width=(CHART_WIDTH) height=(height)

@@ -1,6 +1,7 @@
 use super::{Experiment, Study, Topic};
 use crate::report::model::{
-    Environment, FaultReport, InDoubt, Latency, Outage, Progress, Report, Run, Site, SiteOutage,
+    Environment, FaultReport, InDoubt, Latency, Outage, Progress, Report, Run, Setting, Site,
+    SiteOutage,
 };
 
 fn latency(p50: u64) -> Option<Latency> {
@@ -135,10 +136,7 @@ fn a_peak_comes_from_full_runs_and_needs_a_valid_run_with_twice_the_clients() {
         answer(Topic::Peak, [lucky_probe, sustained("raft", 256, 500.0), doubled])
     };
     let mut doubled = sustained("raft", 512, 540.0);
-    assert_eq!(
-        answer_with(doubled.clone()),
-        "Peak writes/s: raft 500. Twice the clients gain at most 10 %."
-    );
+    assert_eq!(answer_with(doubled.clone()), "Peak writes/s: raft 500.");
     doubled.verdict.valid = false;
     for doubled in [doubled, sustained("raft", 512, 560.0)] {
         assert!(answer_with(doubled).contains("May do more with more clients: raft."));
@@ -266,13 +264,13 @@ fn the_overview_fits_a_terminal_and_survives_the_json_of_a_report() {
     let overview = Study::new("study", &experiments).overview().unwrap();
     let rows: Vec<_> = super::rows(&overview.answer()).collect();
     assert_eq!(rows[0], ["paxos", "1 000 000", "800 µs", "0 µs", "1 000", "0 (livelock)"]);
-    assert_eq!([&rows[1][5], &rows[2][5]], ["–", "not applicable"]);
+    assert_eq!([&rows[1][5], &rows[2][5]], ["–", "never retries"]);
     assert_eq!(rows[3][4], "1 000 (unfair)");
     let text = overview.to_text();
-    assert!(text.contains("- Unfair: ") && text.contains("- Not applicable: "), "{text}");
+    assert!(text.contains("- Unfair: "), "{text}");
     assert_eq!(overview.warnings(), ["warning: unserved: some clients (paxos)"]);
     assert!(
-        text.lines().count() <= 20 && text.lines().all(|line| line.chars().count() <= 100),
+        text.lines().count() <= 24 && text.lines().all(|line| line.chars().count() <= 100),
         "{text}"
     );
     let report = Report { overview: Some(Box::new(overview)), ..experiments[1].report.clone() };
@@ -296,14 +294,73 @@ fn warnings_comparisons_and_the_csv_name_the_condition() {
 }
 
 #[test]
-fn the_overview_has_no_p99_of_fewer_than_a_hundred_writes() {
-    for (operations, expected) in [(99, "–"), (100, "900 µs")] {
-        let writes_us = Some(Latency { p50: 500, p99: 900, ..Latency::default() });
+fn the_overview_has_no_p90_of_fewer_than_ten_writes() {
+    for (operations, expected) in [(9, "–"), (10, "910 µs")] {
+        let writes_us = Some(Latency { p50: 500, p90: 912, p99: 12_000, ..Latency::default() });
         let report =
             experiment(Topic::Latency, [Run { operations, writes_us, ..run("raft", |_| {}) }])
                 .report;
         let overview = super::Overview::new(report.clone(), report.clone(), report);
         assert_eq!(super::rows(&overview.answer()).next().unwrap()[3], expected);
-        assert_eq!(overview.to_text().contains("too few writes"), operations < 100);
     }
+}
+
+fn with_conflicts(variant: &str, share: f64, throughput_ops: f64) -> Run {
+    run(variant, |run| {
+        run.load.conflicts = Some(share);
+        run.swept = vec![Setting::Conflicts];
+        run.throughput_ops = throughput_ops;
+    })
+}
+
+#[test]
+fn the_hot_key_is_a_share_of_the_rate_without_conflicts_and_names_its_options() {
+    let any_coordinator = "twophase:coordinator=any";
+    let at_rate = |variant, rate| run(variant, |run| run.throughput_ops = rate);
+    let mut livelock = Run { livelocked: true, ..at_rate(any_coordinator, 0.0) };
+    livelock.options.insert("backoff".into(), "none".into());
+    let names = ["raft", "twophase", "paxos"];
+    let mut experiments = [
+        experiment(Topic::Peak, names.map(|name| at_rate(name, 114_680.0))),
+        experiment(Topic::Latency, names.map(|name| at_rate(name, 1.0))),
+        experiment(
+            Topic::Contention { timeout_ms: 2_000 },
+            [
+                at_rate("raft", 364.0),
+                at_rate(any_coordinator, 66.0),
+                livelock,
+                at_rate("paxos", 30.0),
+            ],
+        ),
+        experiment(
+            Topic::Conflicts,
+            [
+                with_conflicts("raft", 0.5, 100.0),
+                with_conflicts("raft", 0.0, 360.0),
+                with_conflicts(any_coordinator, 0.0, 213.0),
+            ],
+        ),
+    ];
+    experiments[2].report.command = "cargo xtask cluster --timeout=2000ms".into();
+    let overview = Study::new("study", &experiments).overview().unwrap();
+    let answer = overview.answer();
+    let rows: Vec<_> = super::rows(&answer).collect();
+    assert_eq!([&rows[0][1], &rows[0][4]], ["110 000", "100 %"]);
+    assert_eq!(rows[1][4..], ["30 %", "0 % (livelock)"]);
+    assert_eq!(rows[2][4], "–", "its rate without conflicts is unknown");
+    for condition in ["coordinator=any is set for twophase", "no-wait locks", "timeout 2000ms"] {
+        assert!(answer.text.contains(condition), "{}", answer.text);
+    }
+}
+
+#[test]
+fn conflicts_are_columns_and_their_chart_is_not_folded_away() {
+    let runs = [(0.0, 200.0), (0.1, 150.0), (1.0, 28.0)];
+    let runs = runs.map(|(share, rate)| with_conflicts("paxos", share, rate));
+    let experiments = [experiment(Topic::Conflicts, runs)];
+    let answer = experiments[0].answer().unwrap();
+    assert_eq!(answer.text, "Rate kept with 100 % conflicts: paxos 14 %.");
+    assert!(super::rows(&answer).eq([["paxos", "200", "150", "28"]]));
+    let page = Study::new("study", &experiments).to_html();
+    assert!(page.split("<details").next().unwrap().contains("by conflicts"));
 }

@@ -1,7 +1,7 @@
 //! Draws a [`Sweep`]. The values of the setting are evenly spaced, because lists such as `1,8,64`
 //! and `0,0.5,0.99` fit neither a linear nor a logarithmic axis.
 
-use super::{Figure, Panel, Series, Sweep};
+use super::{Figure, Panel, Series, Sweep, is_drawn};
 use crate::{
     report::{
         chart::{Axis, CHART_SIZE, Style, render_svg, standalone_svg},
@@ -27,11 +27,12 @@ struct Point {
     median: f64,
     range: (f64, f64),
     is_livelocked: bool,
+    is_overloaded: bool,
 }
 
-fn points(panel: &Panel<'_>, series: &Series<'_>, figure: Figure) -> Vec<Point> {
+fn points(axis: Setting, panel: &Panel<'_>, series: &Series<'_>, figure: Figure) -> Vec<Point> {
     let to_point = |(value_index, value): (usize, &f64)| {
-        let group = series.group_at(*value).filter(|group| group.is_valid())?;
+        let group = series.group_at(*value).filter(|group| is_drawn(axis, group))?;
         let samples = group.runs.iter().map(|run| figure.value_of(run));
         let mut samples: Vec<_> = samples.filter(|sample| sample.is_finite()).collect();
         samples.sort_by(f64::total_cmp);
@@ -40,6 +41,7 @@ fn points(panel: &Panel<'_>, series: &Series<'_>, figure: Figure) -> Vec<Point> 
             median: median(&samples)?,
             range: (*samples.first()?, *samples.last()?),
             is_livelocked: group.livelock_count() > 0,
+            is_overloaded: group.is_overloaded(),
         })
     };
     panel.values.iter().enumerate().filter_map(to_point).collect()
@@ -89,7 +91,7 @@ impl VerticalScale {
 /// One figure of one panel as an `svg` element. None if the figure was not measured.
 pub(in crate::report) fn chart(axis: Setting, panel: &Panel<'_>, figure: Figure) -> Option<String> {
     let series = panel.series.iter();
-    let series: Vec<_> = series.map(|s| (s, points(panel, s, figure))).collect();
+    let series: Vec<_> = series.map(|s| (s, points(axis, panel, s, figure))).collect();
     let all_points = series.iter().flat_map(|(_, points)| points);
     let values: Vec<_> = all_points.flat_map(|point| [point.range.0, point.range.1]).collect();
     if values.is_empty() {
@@ -124,7 +126,7 @@ pub(in crate::report) fn chart(axis: Setting, panel: &Panel<'_>, figure: Figure)
             text x="8" y="18" font-weight="bold" { (figure.title()) (scale_suffix) }
             text x="8" y="36" font-size=(caption_size) { (panel.caption) }
             text x=(WIDTH / 2.0 + 25.0) y=(CHART_SIZE.1 - 6) text-anchor="middle" {
-                (axis.label()) @if axis == Setting::Payload { " (bytes)" }
+                (axis.label()) (unit_suffix(axis))
             }
             @for (series_index, (series, points)) in series.iter().enumerate() {
                 @for point in points {
@@ -144,6 +146,15 @@ pub(in crate::report) fn chart(axis: Setting, panel: &Panel<'_>, figure: Figure)
     })
 }
 
+const fn unit_suffix(axis: Setting) -> &'static str {
+    match axis {
+        Setting::Payload => " (bytes)",
+        Setting::Conflicts => " (% of the operations)",
+        Setting::Rate => " (operations/s)",
+        _ => "",
+    }
+}
+
 fn point_marker(style: Style, point: &Point, x: f64, y: f64) -> Markup {
     html! {
         @if point.is_livelocked {
@@ -151,6 +162,7 @@ fn point_marker(style: Style, point: &Point, x: f64, y: f64) -> Markup {
         } @else {
             (style.marker(x, y))
         }
+        @if point.is_overloaded { circle cx=(x) cy=(y) r="8" fill="none" {} }
     }
 }
 

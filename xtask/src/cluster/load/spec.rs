@@ -76,6 +76,7 @@ impl LoadSpec {
         options.backoff = crate::variant::backs_off(&plan.options);
         options.round_trip = slack / link::SLACK_ROUND_TRIPS;
         (options.participants, options.site_keys) = (plan.participant_count, plan.site_keys);
+        options.conflicts = plan.conflicts;
         Self {
             options,
             contract,

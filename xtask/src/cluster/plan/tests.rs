@@ -222,3 +222,20 @@ fn baselines_can_be_skipped() {
         assert_eq!(plans.len(), run_count);
     }
 }
+
+#[test]
+fn conflicts_rates_and_participants_take_lists() {
+    let titles = |line: &str| -> Vec<_> {
+        let plans = validated_plans(line).expect(line);
+        plans.iter().map(Plan::title).collect()
+    };
+    let expected = ["raft, conflicts: 0 %", "raft, conflicts: 29 %", "echo"];
+    assert_eq!(titles("--algorithm raft --conflicts 0,29%"), expected);
+    let expected = ["raft, 2000 /s", "raft, 1000 /s", "echo, 2000 /s"];
+    assert_eq!(titles("--algorithm raft --rate 2k,1k"), expected);
+    let expected =
+        ["raft, participants: 2", "twophase, participants: 2", "twophase, participants: 3", "echo"];
+    assert_eq!(titles("--algorithm raft,2pc --participants 2,3"), expected);
+    let error = validated_plans("--conflicts 10 --keys 64").expect_err("64 clients").to_string();
+    assert!(error.contains("raise --keys"), "{error}");
+}

@@ -46,16 +46,13 @@ impl Results<'_, '_> {
                 limited_runs.push(row[0].first());
             }
         }
-        let confirmation =
-            format!("Twice the clients gain at most {:.0} %.", PEAK_GAIN_MAX * 100.0);
         let sentences = vec![
             self.ranking_sentence(
                 "Peak writes/s",
                 Measure::Goodput,
                 groups.iter().copied().flatten(),
             ),
-            self.list_sentence("May do more with more clients", &unconfirmed_runs)
-                .or((!peaks.is_empty()).then_some(confirmation)),
+            self.list_sentence("May do more with more clients", &unconfirmed_runs),
             self.list_sentence("Limited by the load generator", &limited_runs),
         ];
         let text_column = |title: &str, text: fn(&Peak<'_, '_>) -> Option<String>| Column {
