@@ -18,6 +18,36 @@ pub(crate) struct Usage {
     pub(crate) rss_bytes_max: Option<u64>,
 }
 
+/// The CPU time of a whole machine since its start.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct CpuTicks {
+    idle: u64,
+    total: u64,
+}
+
+impl CpuTicks {
+    /// That of this machine; `None` without `/proc`.
+    pub(crate) fn here() -> Option<Self> {
+        Self::parse(&fs::read_to_string("/proc/stat").ok()?)
+    }
+
+    /// Parses the first line of `/proc/stat`. Waiting for a disk is idle; time that the hypervisor
+    /// withheld is not.
+    pub(crate) fn parse(stat: &str) -> Option<Self> {
+        // Later fields repeat the time of guests, which the first two contain.
+        let fields = stat.lines().next()?.strip_prefix("cpu ")?.split_whitespace().take(8);
+        let ticks: Vec<u64> = fields.map(|field| field.parse().ok()).collect::<Option<_>>()?;
+        Some(Self { idle: ticks.get(3)? + ticks.get(4)?, total: ticks.iter().sum() })
+    }
+
+    /// The share of the time since `earlier` in which the machine was busy.
+    pub(crate) fn busy_share_since(self, earlier: Self) -> Option<f64> {
+        let total = self.total.checked_sub(earlier.total).filter(|total| *total > 0)?;
+        let idle = self.idle.saturating_sub(earlier.idle).min(total);
+        Some((total - idle) as f64 / total as f64)
+    }
+}
+
 /// Reads a process's resource usage so far.
 ///
 /// # Errors

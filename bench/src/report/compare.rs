@@ -8,7 +8,9 @@ mod searched;
 pub use crate::compat::compare::{Comparison, Difference};
 
 use super::{
-    group::{RunGroup, differ_only_in_round_trips, groups, is_repetition},
+    group::{
+        RunGroup, differ_only_in_client_distance, differ_only_in_round_trips, groups, is_repetition,
+    },
     labels::{describe_setting, title_with_condition},
     layout::Layout,
     model::{Report, Run},
@@ -423,6 +425,9 @@ fn table_row(change: &Change) -> Vec<String> {
 fn unmatched_reason(run: &Run, second_groups: &[RunGroup<'_>]) -> String {
     if second_groups.iter().any(|group| differ_only_in_round_trips(run, group.first())) {
         return "the round-trip times between the regions differ".to_owned();
+    }
+    if second_groups.iter().any(|group| differ_only_in_client_distance(run, group.first())) {
+        return "the clients were at different distances from the nodes".to_owned();
     }
     let differs_in_load =
         |other: &&Run| is_repetition(&Run { load: other.load.clone(), ..run.clone() }, other);

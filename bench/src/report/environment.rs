@@ -25,6 +25,7 @@ impl Environment {
             ),
             oversubscribed: busy_threads > cores,
             hosts: Vec::new(),
+            client_hosts: Vec::new(),
         }
     }
 
@@ -34,8 +35,9 @@ impl Environment {
         let pairs = self.named_properties().into_iter().zip(other.named_properties());
         let differing_properties = pairs.filter(|(old, new)| old != new);
         // The addresses of the hosts are part of each run's placement.
-        let changed_hosts = self.hosts.iter().filter_map(|old| {
-            let new = other.hosts.iter().find(|new| new.name == old.name)?;
+        let changed_hosts = self.hosts.iter().chain(&self.client_hosts).filter_map(|old| {
+            let new =
+                other.hosts.iter().chain(&other.client_hosts).find(|new| new.name == old.name)?;
             (old.to_string() != new.to_string())
                 .then(|| format!("host {} ({old}) and ({new})", old.name))
         });

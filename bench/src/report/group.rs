@@ -7,6 +7,7 @@ pub(super) use rank::{MIN_REPETITIONS, TAIL_SCATTER, THROUGHPUT_SCATTER};
 use super::{
     caveats::ABORT_WARNING_SHARE,
     conditions::{self, Condition},
+    hosts::client_distances_differ,
     missing::figure_or_nan,
     model::{DefectKind, FaultReport, Latency, Loop, PerOperation, Report, Run, Setting},
     number::{format_rate, format_thousands, micros, with_range},
@@ -361,7 +362,12 @@ pub(super) fn has_enough_samples(run: &Run, fraction: f64, quantile: f64) -> boo
 
 /// Whether two runs did the same work under the same conditions.
 fn is_comparable(a: &Run, b: &Run) -> bool {
-    have_same_settings(a, b) && !round_trips_differ(a, b)
+    have_same_settings(a, b) && !round_trips_differ(a, b) && !client_distances_differ(a, b)
+}
+
+/// Whether only the clients' distance from the nodes changed between two runs of one variant.
+pub(super) fn differ_only_in_client_distance(a: &Run, b: &Run) -> bool {
+    client_distances_differ(a, b) && a.variant() == b.variant() && have_same_settings(a, b)
 }
 
 /// Whether the file of regions was edited between two runs with the same settings.

@@ -97,6 +97,7 @@ fn overview_section(overview: &Overview) -> Markup {
                 pre { code { (report.command) } }
                 (comparison::comparison(&groups))
                 (tables::costs(&groups))
+                @if let Some(machines) = tables::machines(&groups) { (machines) }
             }
         }
     }
@@ -331,8 +332,17 @@ fn charts(drawings: &Charts, chart_kinds: &[ChartKind]) -> Markup {
 }
 
 fn environment(environment: &Environment) -> Markup {
-    let Environment { git, rustc, profile, cpu, cores, kernel, oversubscribed, hosts } =
-        environment;
+    let Environment {
+        git,
+        rustc,
+        profile,
+        cpu,
+        cores,
+        kernel,
+        oversubscribed,
+        hosts,
+        client_hosts,
+    } = environment;
     html! {
         table {
             tr { th scope="row" { "commit" } td.text { code { (git) } } }
@@ -341,6 +351,7 @@ fn environment(environment: &Environment) -> Markup {
             tr { th scope="row" { "kernel" } td.text { (kernel) } }
             tr { th scope="row" { "oversubscribed" } td.text { @if *oversubscribed { "yes" } @else { "no" } } }
             @for host in hosts { tr { th scope="row" { "host " (host.name) } td.text { (host.to_string()) } } }
+            @for host in client_hosts { tr { th scope="row" { "clients on " (host.name) } td.text { (host.to_string()) } } }
         }
     }
 }

@@ -8,6 +8,7 @@ use super::{
     command::flags_of,
     environment::UNKNOWN,
     group::{differ_only_in_round_trips, is_repetition},
+    hosts::distance_differences,
     model::{Report, Run},
 };
 
@@ -88,6 +89,7 @@ impl Report {
         if other.runs.iter().any(has_other_round_trips) {
             differences.push("round-trip times between the regions".to_owned());
         }
+        differences.extend(distance_differences(&self.runs, &other.runs));
         let differences = differences.join(", ");
         if !(allow_mixed || differences.is_empty()) {
             return Err(JoinError::Conditions(differences));
@@ -102,9 +104,14 @@ impl Report {
         }
         let unknown_properties = unknown_properties.join(", ");
         self.environment.oversubscribed = oversubscribed;
-        for host in environment.hosts {
-            if !self.environment.hosts.iter().any(|existing| existing.name == host.name) {
-                self.environment.hosts.push(host);
+        for (our_hosts, their_hosts) in [
+            (&mut self.environment.hosts, environment.hosts),
+            (&mut self.environment.client_hosts, environment.client_hosts),
+        ] {
+            for host in their_hosts {
+                if !our_hosts.iter().any(|existing| existing.name == host.name) {
+                    our_hosts.push(host);
+                }
             }
         }
         // It describes only the first of the reports.

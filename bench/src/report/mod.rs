@@ -17,6 +17,7 @@ mod csv;
 mod drawing;
 pub mod environment;
 mod group;
+mod hosts;
 pub mod html;
 mod join;
 mod labels;

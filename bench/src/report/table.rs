@@ -11,6 +11,7 @@ use super::{
     conclusions,
     conditions::{self, printable},
     group::{RunGroup, groups, range_description, sorted},
+    hosts::MachineTable,
     labels::{distinct_title, has_reason, placement_of, runs_with_reason},
     layout::Layout,
     model::{Report, Run},
@@ -69,6 +70,7 @@ impl Report {
         text.push_str(&contention_table(&groups));
         text.push_str(&location_table(&groups));
         text.push_str(&outage_table(&groups));
+        text.push_str(&machine_table(&groups));
         for run in groups.iter().flat_map(|group| &group.runs) {
             if let Some(floor) = &run.floor {
                 text.push_str(&format!("{}: {floor}\n", distinct_title(&groups, run)));
@@ -107,6 +109,13 @@ fn outage_table(groups: &[RunGroup<'_>]) -> String {
         return String::new();
     }
     wrap_paragraph(LEGEND, "") + &table_of(COLUMNS.map(str::to_owned).into(), 3, rows)
+}
+
+fn machine_table(groups: &[RunGroup<'_>]) -> String {
+    MachineTable::of(groups).map_or_else(String::new, |table| {
+        let header = table.header.iter().map(|title| title.replace(", ", ",\n")).collect();
+        table_of(header, 2, table.rows.into_iter().map(|(_, cells)| cells).collect())
+    })
 }
 
 fn region_lines(groups: &[RunGroup<'_>]) -> String {

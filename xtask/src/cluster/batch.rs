@@ -62,7 +62,12 @@ impl Batch {
         }
         // Interleave the repetitions of different commands too.
         plans.sort_by_key(|plan| plan.repetition);
+        let has_checked_runs = plans.iter().any(|plan| plan.checks_history);
         for plan in &mut plans {
+            if has_checked_runs {
+                // Checked runs have their clients here, and the others are compared with them.
+                plan.client_hosts.clear();
+            }
             plan.measures_idle = false;
             plan.is_quiet = true;
         }
@@ -133,13 +138,34 @@ impl Batch {
         Report::new(self.command.clone(), environment, runs)
     }
 
+    /// Executes the runs of two batches, algorithm by algorithm. A machine's speed drifts, so runs
+    /// whose ratio matters should follow each other.
+    pub(crate) async fn run_in_turns(batches: [&Self; 2], hosts: &Hosts) -> [Report; 2] {
+        let mut reports = batches.map(|batch| {
+            Report::new(batch.command.clone(), environment_of(&batch.plans, hosts), Vec::new())
+        });
+        let mut turns = Vec::new();
+        for (index, batch) in batches.iter().enumerate() {
+            turns.extend(batch.plans.iter().map(|plan| (index, plan)));
+        }
+        turns.sort_by_key(|(_, plan)| {
+            batches[0].plans.iter().position(|first| first.name == plan.name)
+        });
+        for (index, plan) in turns {
+            reports[index].runs.push(batches[index].execute(plan, hosts).await);
+        }
+        reports
+    }
+
     /// Executes one run. One invalid run voids all its repetitions, so a disturbed measurement is
-    /// repeated once, with a warning. A failure of the cluster is a result, and is not repeated.
+    /// repeated once, with a warning; so is one that lost a connection to a host. A failure of the
+    /// cluster is a result, and is not repeated.
     async fn execute(&self, plan: &Plan, hosts: &Hosts) -> Run {
         let parent_dir = clusters_dir();
         let job = Job { plan, catalogue: self.catalogue, hosts, parent_dir: &parent_dir };
         let (mut run, mut error) = execute_job(&job).await;
-        if let Some(defect) = run.defect.clone().filter(|_| !has_failed(&run)) {
+        let is_disturbed = !has_failed(&run) || hosts.has_lost_connection().await;
+        if let Some(defect) = run.defect.clone().filter(|_| is_disturbed) {
             (run, error) = execute_job(&job).await;
             run.verdict
                 .reasons

@@ -158,10 +158,14 @@ impl Child {
             };
             return Err(StartupExit { node: self.node, status, stderr: self.stderr_tail() }.into());
         };
-        let Ready { node_address } = serde_json::from_str(&line)
+        let Ready { mut node_address } = serde_json::from_str(&line)
             .with_context(|| format!("node {} said {line:?}", self.node))?;
         if node_address.node != self.node {
             bail!("node {} says that it is node {}", self.node, node_address.node);
+        }
+        if let Some(host) = &self.host {
+            // The node may listen behind a translated address.
+            node_address.address.set_ip(host.address());
         }
         Ok(node_address)
     }
@@ -303,7 +307,11 @@ impl Child {
 
     /// An error about this node, with the tail of its standard error.
     pub(crate) fn error_with_log(&self, description: &str) -> anyhow::Error {
-        anyhow!(describe_failure(self.node, description, self.stderr_tail().as_deref()))
+        let description = match &self.host {
+            Some(host) => format!("on {host} {description}"),
+            None => description.to_owned(),
+        };
+        anyhow!(describe_failure(self.node, &description, self.stderr_tail().as_deref()))
     }
 
     /// The last lines of the node's standard error.

@@ -4,6 +4,7 @@ use super::nodes::Nodes;
 use crate::{node::Inspection, proc::Usage};
 use bench::report::model::{PerOperation, Stages};
 use consensus_core::NodeId;
+use futures_util::future::join_all;
 use std::collections::BTreeMap;
 
 /// Counters of one node since its start, by name.
@@ -127,12 +128,15 @@ impl Nodes {
     /// The node and kernel counters, including those of processes that have exited.
     pub(crate) async fn costs(&self) -> Costs {
         let mut costs = self.retired_costs().clone();
-        for node in self.running_nodes() {
-            costs.add_usage(self.usage(node).await);
+        let nodes = self.running_nodes();
+        // All at once, because each query of a remote node takes a round trip.
+        for usage in join_all(nodes.iter().map(|node| self.usage(*node))).await {
+            costs.add_usage(usage);
         }
         // Afterwards, so that a slow response does not shift the samples of CPU time.
-        for node in self.running_nodes() {
-            costs.add_counters(node, self.counters(node).await);
+        let counters = join_all(nodes.iter().map(|node| self.counters(*node))).await;
+        for (node, counters) in nodes.into_iter().zip(counters) {
+            costs.add_counters(node, counters);
         }
         costs
     }

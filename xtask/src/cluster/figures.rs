@@ -343,7 +343,7 @@ fn settings_only_run(plan: &Plan, contract: Contract) -> model::Run {
         _ => plan.workload.read_ratio,
     };
     run.warmup_s = plan.window.warmup.as_secs_f64();
-    run.placement = plan.placement.clone();
+    run.placement = plan.describe_placement();
     run.split = plan.split();
     run.seconds = plan.window.measured.as_secs_f64();
     run.faults = with_planned_times(plan, plan.faults.reports());

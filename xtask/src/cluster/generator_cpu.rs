@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 /// A machine is saturated from this utilization on. Interrupts and the disk's kernel threads take
 /// the rest, and are charged to no process of ours.
-const SATURATED_UTILIZATION: f64 = 0.8;
+pub(super) const SATURATED_UTILIZATION: f64 = 0.8;
 
 /// The CPU time of this process up to one moment.
 pub(super) struct CpuSample {
@@ -24,6 +24,12 @@ impl CpuSample {
         Self { taken_at: Instant::now(), cpu_time: usage.ok().map(|usage| usage.cpu_time) }
     }
 
+    /// The number of cores that this process has kept busy since this sample.
+    pub(super) async fn cores_since(&self) -> Option<f64> {
+        let cpu_time = Self::now().await.cpu_time?.checked_sub(self.cpu_time?)?;
+        Some(cpu_time.div_duration_f64(self.taken_at.elapsed()))
+    }
+
     /// The generator's usage since this sample, given the nodes' costs then and now.
     pub(super) async fn usage_since(
         &self,
@@ -31,7 +37,7 @@ impl CpuSample {
         before: &Costs,
         after: &Costs,
     ) -> Option<GeneratorCpu> {
-        let generator_time = Self::now().await.cpu_time?.checked_sub(self.cpu_time?)?;
+        let generator_cores = self.cores_since().await?;
         let node_time = after.usage.cpu_time.checked_sub(before.usage.cpu_time)?;
         if plan.has_remote_clients()
             || before.missing.usage
@@ -41,12 +47,7 @@ impl CpuSample {
             return None;
         }
         let elapsed = self.taken_at.elapsed();
-        Some(assess(
-            generator_time.div_duration_f64(elapsed),
-            node_time.div_duration_f64(elapsed),
-            plan.is_local(),
-            cores(),
-        ))
+        Some(assess(generator_cores, node_time.div_duration_f64(elapsed), plan.is_local(), cores()))
     }
 }
 
@@ -69,7 +70,7 @@ fn assess(
 pub(super) fn warning(run: &Run) -> Option<String> {
     (run.generator_cpu?.is_limit && !run.is_baseline()).then(|| {
         "load generator: it used most of a saturated machine, so the nodes may be able to do more; \
-         use more cores, or --hosts"
+         use more cores, or more machines for clients in --hosts"
             .to_owned()
     })
 }

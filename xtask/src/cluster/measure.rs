@@ -9,10 +9,11 @@ use super::{
     generator_cpu::{self, CpuSample},
     history_memory::HistoryBudget,
     hosts::Hosts,
-    idle, leaders,
+    idle, leaders, link,
     load::{self, ClientRecords, Connections, Load, LoadSpec, remote::Generators},
+    machines::{HostObservations, MachineSample},
     neighbours,
-    nodes::Nodes,
+    nodes::{Nodes, reachable},
     pauses::{self, PauseWatcher},
     plan::Plan,
     recovery::{Recoveries, RecoveryWatcher},
@@ -21,7 +22,7 @@ use super::{
 use crate::{algorithms::Catalogue, flags::Durability, interrupt, progress::Progress};
 use anyhow::{Context as _, anyhow};
 use bench::{baseline::Baseline, report::model};
-use consensus_core::Contract;
+use consensus_core::{Contract, NodeId};
 use std::{collections::BTreeMap, io::IsTerminal as _, path::Path, sync::Arc, time::Duration};
 use tokio::{
     task::JoinSet,
@@ -53,14 +54,21 @@ pub(crate) struct Job<'a> {
 /// If nodes do not start or exit unexpectedly, or a fault cannot be injected.
 pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
     let contract = job.catalogue.contract(&job.plan.name);
+    let hosts = &job.hosts.reconnected().await?;
     let launched_at = Instant::now();
-    let mut nodes = Nodes::start(job.plan, job.parent_dir, job.hosts).await?;
+    let (mut nodes, plan) = start_nodes(job, hosts).await?;
     let startup_duration = launched_at.elapsed();
-    // The round-trip times to remote machines are known only now.
-    let plan = &job.plan.with_slack(nodes.slack());
-    let job = &Job { plan, ..*job };
-    let spec = LoadSpec::from_plan(plan, contract, nodes.slack());
-    let load = Arc::new(spec.build(|link| nodes.client_with_link(link))?);
+    // Remote clients do not depend on the distance of this machine, so neither may their timeouts.
+    let client_slack = match nodes.max_peer_rtt().filter(|_| plan.has_remote_clients()) {
+        Some(round_trip) => plan.slack().max(link::slack(round_trip)),
+        None => nodes.slack(),
+    };
+    let plan = &plan.with_slack(client_slack);
+    let job = &Job { plan, hosts, ..*job };
+    let spec = LoadSpec::from_plan(plan, contract, client_slack);
+    let mut load = spec.build(|link| nodes.client_with_link(link))?;
+    load.slack = nodes.slack();
+    let load = Arc::new(load);
     nodes.wait_until_connected(plan).await?;
     // Bootstrapping syncs for each group, as opening did, so a slow disk prolongs both.
     let timeout = plan.startup_timeout(nodes.slack()) + 4 * startup_duration;
@@ -77,6 +85,12 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
         // A crashed node's error is more informative than those of its clients.
         preload_result.map_err(|error| nodes.unexpected_exit().unwrap_or(error))?;
     }
+    let local_round_trip = match nodes.address(NodeId(1)) {
+        Some(address) if !plan.is_local() && !plan.has_remote_clients() => {
+            reachable::round_trip(address).await?
+        }
+        _ => None,
+    };
     let had_neighbours = neighbours::any_running();
     let (clients, mut generators) = if plan.has_remote_clients() {
         (Vec::new(), Generators::prepare(plan, &spec, &nodes).await?)
@@ -94,6 +108,8 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
         client_tasks.spawn(load::observe(Arc::clone(&load), load.observer()?));
     }
     let injector = FaultInjector::new(plan, plan.links.clone(), job.catalogue);
+    let window = run_window(plan, &load, &mut nodes, injector);
+    let (window, summaries) = tokio::try_join!(biased; window, generators.collect(&load))?;
     let WindowResults {
         mut injector,
         recoveries,
@@ -103,9 +119,9 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
         leader_warning,
         generator_cpu,
         pauses,
-    } = run_window(plan, &load, &mut nodes, injector).await?;
+        machines,
+    } = window;
     drain(&mut client_tasks, &mut nodes, &injector).await?;
-    generators.collect(&load).await?;
     load.backlog.check()?;
     let is_machine_shared = had_neighbours || neighbours::any_running();
     let disconnection = nodes.unexpected_disconnection(plan).await;
@@ -128,6 +144,7 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
         true => idle::measure_cores(&nodes).await,
         false => None,
     };
+    let node_round_trip = nodes.max_peer_rtt();
     nodes.stop().await?;
     super::history::export(plan, &records)?;
     let observations = Observations {
@@ -142,9 +159,13 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
     };
     let mut run = build_run_report(plan, &records, observations, &costs_before, &costs_after);
     run.generator_cpu = generator_cpu.filter(|_| run.has_figures());
+    run.pauses = pauses.filter(|_| run.has_figures() && !plan.has_remote_clients());
+    if !plan.is_local() && run.has_figures() {
+        HostObservations { machines, node_round_trip, local_round_trip, summaries }
+            .add_to(&mut run);
+    }
     let generator_warning = generator_cpu::warning(&run);
     run.verdict.reasons.extend(generator_warning);
-    run.pauses = pauses.filter(|_| run.has_figures());
     let pause_warning = pauses::warning(&run);
     run.verdict.reasons.extend(pause_warning);
     if let Some(disconnection) = disconnection {
@@ -155,6 +176,19 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
     let shared_machine_warning = is_machine_shared.then(|| neighbours::WARNING.to_owned());
     run.verdict.reasons.extend(shared_machine_warning);
     Ok(run)
+}
+
+/// Starts the nodes, and returns them with their plan. The round trips between remote machines are known
+/// only once nodes run there, so nodes whose lease is too short for them are replaced.
+async fn start_nodes(job: &Job<'_>, hosts: &Hosts) -> anyhow::Result<(Nodes, Plan)> {
+    let nodes = Nodes::start(job.plan, job.parent_dir, hosts).await?;
+    // Without the nodes' own figures, the estimate behind the slack has to do.
+    let round_trip = nodes.max_peer_rtt().unwrap_or(nodes.slack() / link::SLACK_ROUND_TRIPS);
+    let Some(plan) = job.plan.with_longer_lease(round_trip).filter(|_| !hosts.is_local()) else {
+        return Ok((nodes, job.plan.clone()));
+    };
+    nodes.stop().await?;
+    Ok((Nodes::start(&plan, job.parent_dir, hosts).await?, plan))
 }
 
 /// Reads back the written keys if the history is checked. Returns a reason why the history cannot
@@ -364,6 +398,7 @@ struct WindowResults {
     leader_warning: Option<String>,
     generator_cpu: Option<model::GeneratorCpu>,
     pauses: Option<model::Pauses>,
+    machines: Vec<model::MachineUsage>,
 }
 
 /// Runs for the whole window: reads the counters at its edges, and injects faults in between.
@@ -383,7 +418,9 @@ async fn run_window(
     };
     monitor.run_until(window_start, nodes, &injector).await?;
     let pause_watcher = PauseWatcher::start();
-    let costs_before = nodes.costs().await;
+    let hosts = nodes.location().0.clone();
+    let (machines_before, costs_before) =
+        tokio::join!(MachineSample::now(plan, &hosts), nodes.costs());
     let cpu_before = CpuSample::now().await;
     let is_fault_free = plan.faults.faults.is_empty();
     let rounds_before = match is_fault_free {
@@ -449,7 +486,8 @@ async fn run_window(
     }
     monitor.run_until(window_end, nodes, &injector).await?;
     let pauses = pause_watcher.finish();
-    let costs_after = nodes.costs().await;
+    let (machines_after, costs_after) =
+        tokio::join!(MachineSample::now(plan, &hosts), nodes.costs());
     let generator_cpu = cpu_before.usage_since(plan, &costs_before, &costs_after).await;
     let election_count = match rounds_before {
         Some(rounds_before) => {
@@ -469,6 +507,7 @@ async fn run_window(
         leader_warning,
         generator_cpu,
         pauses,
+        machines: machines_after.usage_since(&machines_before),
     })
 }
 

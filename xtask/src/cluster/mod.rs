@@ -18,6 +18,7 @@ mod leaders;
 mod link;
 mod load;
 mod lower_bound;
+mod machines;
 mod measure;
 mod neighbours;
 mod node_file;
@@ -117,6 +118,12 @@ pub(crate) fn command(flags: &ClusterFlags, catalogue: Catalogue) -> anyhow::Res
         let placements: Vec<_> =
             placements.map(|(node, name)| format!("node {node} in {name}")).collect();
         crate::output::eshowln!("regions: {}", placements.join(", "));
+    }
+    let is_checked = plans.iter().any(|plan| plan.checks_history);
+    if is_checked && host_specs.iter().any(|spec| !spec.has_nodes) {
+        crate::output::eshowln!(
+            "the clients run on this machine, because a check needs one clock to order their operations"
+        );
     }
     let shells = OpenShells::default();
     let run_future = async {
@@ -228,7 +235,7 @@ async fn run_all(run_set: &RunSet<'_>, seed: u64, directory: &Path) -> anyhow::R
     let mut status = DONE;
     let mut overview = None;
     if run_set.has_overview {
-        let measured = overview::measure(seed, catalogue).await?;
+        let measured = overview::measure(flags, hosts, seed, catalogue).await?;
         if measured.runs().any(has_failed) {
             status = FAILED;
         }
@@ -337,7 +344,8 @@ fn environment_of(plans: &[Plan], hosts: &Hosts) -> Environment {
     let local_node_count = max_processes.filter(|_| hosts.is_local()).unwrap_or(0);
     // The load generator is busy too.
     let mut environment = environment(u32::from(local_node_count) + 1);
-    environment.hosts = hosts.machines();
+    environment.hosts = hosts.for_nodes().map(|host| host.machine().clone()).collect();
+    environment.client_hosts = hosts.for_clients().map(|host| host.machine().clone()).collect();
     environment
 }
 

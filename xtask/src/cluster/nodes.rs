@@ -4,14 +4,14 @@
 mod connected;
 mod distance;
 mod joining;
-mod reachable;
+pub(super) mod reachable;
 mod stopped;
 
 use super::{
     child::Child,
     costs::{Costs, Counters},
     directory::TempDir,
-    hosts::{Host, Hosts},
+    hosts::Hosts,
     node_file::{adapt_to_machine, data_dir, initial_member_config, write_config},
     plan::Plan,
     program,
@@ -24,6 +24,7 @@ use crate::{
 };
 use anyhow::anyhow;
 use consensus_core::{ClusterId, GroupId, NodeId};
+use futures_util::future::try_join_all;
 use net_quic::{Client, ClusterCa, Identity, Limits, LinkControl, Role};
 use rustix::process::Signal;
 use std::{
@@ -68,6 +69,8 @@ pub(crate) struct Nodes {
     slack: Duration,
     /// The longest round trip from this machine to a node on another one.
     max_client_rtt: Duration,
+    /// The longest round trip between two remote nodes, if all have reported theirs.
+    max_peer_rtt: Option<Duration>,
 }
 
 /// A node that has started, and does not know the others yet.
@@ -115,13 +118,16 @@ impl Nodes {
             cluster_name,
             slack: plan.slack(),
             max_client_rtt: Duration::ZERO,
+            max_peer_rtt: None,
         };
-        for node in (1..=plan.process_count()).map(NodeId) {
+        let spawn = async |node| {
             let link_commands = emulates_links.then(|| links.commands_for(node));
             let config = initial_member_config(plan, nodes.directory.path(), node, link_commands);
-            let child = nodes.spawn_node(config, Some(cluster)).await?;
-            nodes.children.insert(node, child);
-        }
+            anyhow::Ok((node, nodes.spawn_node(config, Some(cluster)).await?))
+        };
+        // All at once, because a remote start takes a dozen round trips.
+        let children = try_join_all((1..=plan.process_count()).map(NodeId).map(spawn)).await?;
+        nodes.children.extend(children);
         nodes.distribute_addresses().await?;
         if !hosts.is_local() {
             nodes.check_reachable().await?;
@@ -162,7 +168,7 @@ impl Nodes {
             let file = write_config(&config, directory)?;
             return Child::start(node.0, program::self_command()?, &file, &log);
         };
-        let files = adapt_to_machine(&mut config, host.address());
+        let files = adapt_to_machine(&mut config, host.listen_address());
         write_config(&config, directory)?;
         host.upload_files(&self.cluster_name, directory, &files).await?;
         if format_for_cluster.is_some() {
@@ -187,11 +193,14 @@ impl Nodes {
         client(Role::Client, self.directory.path(), self.addresses.clone(), link)
     }
 
-    /// The machine of a node, or none for this one; the name of the cluster there; and the local
-    /// directory with its certificates.
-    pub(super) fn location(&self, node: NodeId) -> (Option<&Host>, &str, &Path) {
-        let host = self.hosts.host_of(node).map(Arc::as_ref);
-        (host, &self.cluster_name, self.directory.path())
+    /// The other machines; the name of the cluster there; and the local directory with its certificates.
+    pub(super) fn location(&self) -> (&Hosts, &str, &Path) {
+        (&self.hosts, &self.cluster_name, self.directory.path())
+    }
+
+    /// The longest round trip between two remote nodes, if all have reported theirs.
+    pub(super) const fn max_peer_rtt(&self) -> Option<Duration> {
+        self.max_peer_rtt
     }
 
     /// How much longer an election or a transaction may take because of the links.
@@ -556,6 +565,7 @@ impl Nodes {
             cluster_name: "alone".to_owned(),
             slack,
             max_client_rtt: Duration::ZERO,
+            max_peer_rtt: None,
         };
         nodes.add_process(NodeId(1), program);
         nodes

@@ -26,7 +26,7 @@ use consensus_core::{
     Contract,
     fault::{Fault, FaultFamily},
 };
-use std::time::Duration;
+use std::{net::IpAddr, time::Duration};
 
 /// Timeout for a cluster to start serving, in addition to the slack of the links and the first
 /// elections.
@@ -91,6 +91,8 @@ pub(crate) struct Plan {
     pub(crate) snapshot_bytes: u64,
     /// The shortest election timeout; none when it follows the round trip.
     pub(crate) election_timeout: Option<Duration>,
+    /// Whether it has a lease whose length follows the round trip, as it does without `--election-timeout`.
+    pub(crate) scales_lease_with_links: bool,
     /// Worker threads per node, as configured; see [`Plan::worker_count`].
     pub(crate) worker_count: usize,
     /// How long a node busy-polls before it sleeps, if at all.
@@ -105,8 +107,11 @@ pub(crate) struct Plan {
     pub(crate) checks_history: bool,
     /// The file to which the history is exported.
     pub(crate) history_file: Option<std::path::PathBuf>,
-    /// Where clients and nodes run.
+    /// Where the nodes run; see [`Plan::describe_placement`].
     pub(crate) placement: String,
+    /// The first machines for clients only, which share the load. Empty if the clients run beside their
+    /// sites' nodes, or on this machine.
+    pub(crate) client_hosts: Vec<IpAddr>,
     /// Whether the nodes are also measured when they are idle.
     pub(crate) measures_idle: bool,
     /// Whether every key is written before the run, even if none is read.
@@ -130,9 +135,34 @@ impl Plan {
         self.placement == SAME_HOST
     }
 
-    /// Whether the clients of each site run on the machine of their nearest node.
+    /// Whether the clients run on other machines: on their own, or on that of their site's nearest node.
     pub(crate) fn has_remote_clients(&self) -> bool {
-        !self.is_local() && !self.sites.is_empty()
+        !self.client_hosts.is_empty() || (!self.is_local() && !self.sites.is_empty())
+    }
+
+    /// Where nodes and clients run, for reports.
+    pub(crate) fn describe_placement(&self) -> String {
+        let addresses: Vec<_> = self.client_hosts.iter().map(IpAddr::to_string).collect();
+        match addresses[..] {
+            [] => self.placement.clone(),
+            _ => format!("{}; clients on {}", self.placement, addresses.join(", ")),
+        }
+    }
+
+    /// The same plan with a lease that outlasts this round trip between the nodes. `None` if it has no
+    /// lease, or one that is long enough or was chosen by the user.
+    ///
+    /// Default timeouts stretch with the round trip, but a lease does not: on long links it would
+    /// expire before it is granted, and the run would measure ordinary reads.
+    pub(crate) fn with_longer_lease(&self, round_trip: Duration) -> Option<Self> {
+        let needed_timeout = LEASE_ROUND_TRIPS * round_trip;
+        let sufficient_timeout = match self.election_timeout {
+            // It was planned for emulated links, whose measured round trip is always a little longer.
+            Some(planned_timeout) => planned_timeout * 5 / 4,
+            None => *raft::Options::default().election_timeout.start(),
+        };
+        (self.scales_lease_with_links && needed_timeout > sufficient_timeout)
+            .then(|| Self { election_timeout: Some(needed_timeout), ..self.clone() })
     }
 
     /// The options that concern the nodes.
@@ -539,6 +569,10 @@ fn build_template(
     let regions_file = flags.regions.iter();
     let regions_spec = regions_file.map(|file| format!("regions={}", file.display()));
     let link_parts: Vec<_> = regions_spec.chain(flags.link.clone()).collect();
+    let checks_history = flags.check || !faults.faults.is_empty();
+    // Only one clock can order a history, and sites are where their nodes are.
+    let shares_load = !checks_history && flags.history.is_none() && sites.is_empty();
+    let client_hosts = hosts.iter().filter(|spec| shares_load && !spec.has_nodes);
     let plan = Plan {
         name: String::new(),
         options: Options::new(),
@@ -566,14 +600,19 @@ fn build_template(
         links,
         snapshot_bytes: flags.snapshot_bytes,
         election_timeout: flags.election_timeout,
+        scales_lease_with_links: false,
         worker_count: flags.workers,
         idle_poll: flags.idle_poll,
         apply_apart: flags.apply_apart,
         commit_delay: flags.commit_delay,
-        checks_history: flags.check || !faults.faults.is_empty(),
+        checks_history,
         history_file: None,
         faults,
         placement: Hosts::placement(hosts),
+        client_hosts: client_hosts
+            .take(point.client_count as usize)
+            .map(|spec| spec.address)
+            .collect(),
         measures_idle: true,
         preloads_keys: false,
         is_quiet: false,
@@ -593,19 +632,16 @@ impl Plan {
     /// This template for one variant.
     fn for_variant(&self, variant: &Variant) -> Self {
         let elects_leader = has_election_timeout(variant.algorithm, self.shard_count);
-        // Default timeouts stretch with the round trip, but a lease does not: on long links it would
-        // expire before it is granted, and the run would measure ordinary reads.
-        let lease_election_timeout = LEASE_ROUND_TRIPS * self.links.round_trip_max();
-        let needs_longer_timeout = variant::uses_lease(&variant.options)
-            && lease_election_timeout > *raft::Options::default().election_timeout.start();
-        let election_timeout =
-            self.election_timeout.or(needs_longer_timeout.then_some(lease_election_timeout));
-        Self {
+        let plan = Self {
             name: variant.algorithm.to_owned(),
             options: variant.options.clone(),
-            election_timeout: election_timeout.filter(|_| elects_leader),
+            election_timeout: self.election_timeout.filter(|_| elects_leader),
+            scales_lease_with_links: elects_leader
+                && self.election_timeout.is_none()
+                && variant::uses_lease(&variant.options),
             ..self.clone()
-        }
+        };
+        plan.with_longer_lease(self.links.round_trip_max()).unwrap_or(plan)
     }
 
     /// The same load on a baseline: one node, without faults and emulated links.

@@ -13,7 +13,7 @@ use std::{path::PathBuf, time::Duration};
 /// `--nodes`, `--clients`, `--rate`, `--proposers`, `--conflicts`, `--keys`, `--zipf`, `--payload`,
 /// `--participants` and `--read-ratio` take lists, such as `3,5,7`. Every combination is measured, and the swept setting is the axis of the report's charts.
 ///
-/// Without flags, it prints one table of throughput, commit latency and contention.
+/// Without flags, or with only `--hosts`, it prints one table of throughput, commit latency and contention.
 ///
 /// With no flags other than `--algorithm`, `--seed`, `--out` and `--json`, the algorithms run in five
 /// interleaved rounds of 1.5 s. Otherwise `--duration`, `--warmup` and `--repeat` apply.
@@ -312,10 +312,11 @@ pub(crate) struct ClusterFlags {
     )]
     pub(crate) no_baselines: bool,
 
-    /// Run the nodes over ssh on the machines in this file, or in a list such as `db1,db2`. Each
-    /// line has the IP address or host name on which nodes listen, optionally followed by
-    /// `ssh=DESTINATION`, `program=PATH` (copied if omitted) and `folder=PATH`. Clients run on this
-    /// machine or, with `--clients-at`, on their nodes' machines
+    /// Run the nodes over ssh on the machines in this file, or in a list such as `me@db1,me@db2`.
+    /// Each line has the IP address or host name at which nodes are reached, optionally followed by
+    /// `ssh=DESTINATION`, `program=PATH` (copied if omitted) and `folder=PATH`. Machines written as
+    /// `clients=me@load1` run only clients, and share the load. Without them clients run on this
+    /// machine, and with `--clients-at` on their nodes' machines
     #[arg(long, value_name = "FILE")]
     #[arg(help_heading = "Network", long_help, help = "Run the nodes on these machines")]
     pub(crate) hosts: Option<PathBuf>,

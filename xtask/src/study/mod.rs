@@ -70,7 +70,7 @@ fn plan_batches(
     let (mut batches, mut skipped_names) = (Vec::new(), Vec::new());
     for question in QUESTIONS.iter().filter(is_selected) {
         let placement = if question.uses_regions(flags) {
-            Placement::in_regions(flags, hosts.len())?
+            Placement::in_regions(flags, hosts.iter().filter(|spec| spec.has_nodes).count())?
         } else {
             Placement::default()
         };

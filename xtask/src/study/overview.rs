@@ -1,39 +1,51 @@
 //! The table of `cargo xtask cluster` without flags: one point of each of four questions.
 
 use super::questions::{
-    CONFLICTS, CONTENTION, CONTENTION_TIMEOUT_MS, LATENCY, THROUGHPUT, command,
+    CONFLICTS, CONTENTION, CONTENTION_TIMEOUT_MS, LATENCY, THROUGHPUT, command, host_arguments,
 };
 use crate::{
     algorithms::Catalogue,
-    cluster::{Batch, Hosts},
+    cluster::{Batch, HostSpec, Hosts},
+    flags::ClusterFlags,
     output::eshowln,
     variant::Defaults,
 };
 use bench::report::{flags_of, model::Overview};
 
-/// These flags choose nothing that the overview measures.
-const OUTPUT_FLAGS: [&str; 4] = ["--json", "--no-baselines", "--out", "--seed"];
+/// These flags choose no load.
+const NEUTRAL_FLAGS: [&str; 6] =
+    ["--hosts", "--json", "--no-baselines", "--out", "--seed", "--ssh"];
 
 /// Whether a `cluster` command line asks for the overview.
 pub(crate) fn is_requested(command: &str) -> bool {
-    flags_of(command).iter().all(|(flag, _)| OUTPUT_FLAGS.contains(flag))
+    flags_of(command).iter().all(|(flag, _)| NEUTRAL_FLAGS.contains(flag))
 }
 
 /// Measures the loads.
-pub(crate) async fn measure(seed: u64, catalogue: Catalogue) -> anyhow::Result<Overview> {
-    let [throughput, latency, contention, conflicts] = plan(seed, catalogue)?;
-    let hosts = Hosts::default();
-    eshowln!("measuring throughput, commit latency and a hot key, for less than a minute");
-    let mut overview = Overview::new(
-        throughput.run(&hosts, |_| {}).await,
-        latency.run(&hosts, |_| {}).await,
-        contention.run(&hosts, |_| {}).await,
-    );
-    overview.conflicts = Some(conflicts.run(&hosts, |_| {}).await);
+pub(crate) async fn measure(
+    flags: &ClusterFlags,
+    hosts: &Hosts,
+    seed: u64,
+    catalogue: Catalogue,
+) -> anyhow::Result<Overview> {
+    let [throughput, latency, contention, conflicts] =
+        plan(flags, &hosts.specs(), seed, catalogue)?;
+    let length = if hosts.is_local() { "less than a minute" } else { "a minute or two" };
+    eshowln!("measuring throughput, commit latency and a hot key, for {length}");
+    let throughput = throughput.run(hosts, |_| {}).await;
+    let latency = latency.run(hosts, |_| {}).await;
+    let [conflicts, contention] = Batch::run_in_turns([&conflicts, &contention], hosts).await;
+    let mut overview = Overview::new(throughput, latency, contention);
+    overview.conflicts = Some(conflicts);
     Ok(overview)
 }
 
-fn plan(seed: u64, catalogue: Catalogue) -> anyhow::Result<[Batch; 4]> {
+fn plan(
+    flags: &ClusterFlags,
+    hosts: &[HostSpec],
+    seed: u64,
+    catalogue: Catalogue,
+) -> anyhow::Result<[Batch; 4]> {
     let algorithms = catalogue.variants("all", Defaults::Keep)?;
     let batch = |question: &super::Question, point: &str| {
         let mut specs = Vec::new();
@@ -42,8 +54,9 @@ fn plan(seed: u64, catalogue: Catalogue) -> anyhow::Result<[Batch; 4]> {
             let without_backoff = prepared.iter().find(|spec| spec.contains("backoff=none"));
             specs.extend(prepared.first().into_iter().chain(without_backoff).cloned());
         }
-        let flags = format!("{} {point}", question.flags);
-        Batch::new(&[command(&specs, &flags)], &[], seed, catalogue)
+        let mut command = command(&specs, &format!("{} {point}", question.flags));
+        command.arguments.extend(host_arguments(flags.hosts.as_deref(), &flags.ssh));
+        Batch::new(&[command], hosts, seed, catalogue)
     };
     let contended = format!("--warmup 0.25 --timeout {}s", CONTENTION_TIMEOUT_MS as f64 / 1e3);
     Ok([
@@ -64,13 +77,15 @@ mod tests {
     fn a_flag_that_chooses_a_measurement_gets_no_overview() {
         assert!(is_requested("cargo xtask cluster"));
         assert!(is_requested("cargo xtask cluster --out=a --seed 7 --json"));
+        assert!(is_requested("cargo xtask cluster --hosts a,b --ssh 'ssh -F config'"));
         assert!(!is_requested("cargo xtask cluster --algorithm raft"));
         assert!(!is_requested("cargo xtask cluster --clients 64"));
     }
 
     #[test]
     fn each_cell_takes_one_short_run() {
-        let batches = plan(7, Catalogue::of::<Shipped>()).expect("valid loads");
+        let flags = ClusterFlags::parse_line("").expect("no flags");
+        let batches = plan(&flags, &[], 7, Catalogue::of::<Shipped>()).expect("valid loads");
         assert_eq!(batches.each_ref().map(Batch::run_count), [5, 5, 8, 5]);
         assert!(batches.iter().map(Batch::load_time).sum::<Duration>() < Duration::from_secs(35));
     }

@@ -6,7 +6,7 @@ use crate::{
     variant::Variant,
 };
 use bench::{algorithms::NAMES, report::study::Topic};
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 /// One section of the page.
 pub(super) struct Question {
@@ -395,12 +395,16 @@ impl Question {
         if let Some(timeout_ms) = study_flags.timeout_ms.or(default_timeout) {
             arguments.push(format!("--timeout={timeout_ms}ms"));
         }
-        if let Some(file) = &study_flags.hosts {
-            arguments.push(format!("--hosts={}", file.display()));
-            arguments.push(format!("--ssh={}", study_flags.ssh));
-        }
+        arguments.extend(host_arguments(study_flags.hosts.as_deref(), &study_flags.ssh));
         arguments
     }
+}
+
+/// The arguments that pass `--hosts` and `--ssh` on to a command.
+pub(super) fn host_arguments(hosts: Option<&Path>, ssh: &str) -> Vec<String> {
+    hosts.map_or_else(Vec::new, |file| {
+        vec![format!("--hosts={}", file.display()), format!("--ssh={ssh}")]
+    })
 }
 
 /// The `prepared` rows of each selected algorithm. One with options, or one that another crate

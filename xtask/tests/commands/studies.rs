@@ -96,6 +96,33 @@ exec sh -c "$2""#,
 }
 
 #[test]
+fn machines_for_clients_share_one_load() {
+    let directory = TestDir::new();
+    let ssh = directory.fake_ssh("echo \"$1 $2\" >> ${0%/*}/commands\nexec sh -c \"$2\"");
+    let hosts_file = directory.path().join("hosts");
+    let options =
+        format!("folder={}/far program={}", directory.path_str(), directory.link_program());
+    let machines = ["a@127.0.0.1", "clients=b@127.0.0.1", "clients=c@127.0.0.1"];
+    fs::write(&hosts_file, machines.map(|machine| format!("{machine} {options}\n")).concat())
+        .expect("the test directory is writable");
+    let load = "--algorithm raft --clients 5 --rate 100 --duration 1 --seed 7 --no-baselines";
+    let hosts = format!("--hosts {} --ssh {}", hosts_file.display(), ssh.display());
+    let shared = &cluster_runs(&format!("{load} {hosts}"), &directory)[0];
+    // The seed decides the schedule, whoever sends it.
+    assert_eq!(shared["operations"], cluster_runs(load, &directory)[0]["operations"]);
+    assert_eq!(shared["hosts"]["machines"].as_array().map(Vec::len), Some(3), "{shared}");
+    assert!(shared["hosts"]["client_round_trip_us"].is_u64(), "{shared}");
+    let commands = fs::read_to_string(directory.path().join("commands")).expect("ssh was used");
+    let users_of = |word: &str| {
+        let lines = commands.lines().filter(|line| line.contains(word));
+        let mut users: Vec<_> = lines.map(|line| &line[..1]).collect();
+        users.sort_unstable();
+        users.concat()
+    };
+    assert_eq!([users_of(" node --config "), users_of(" load ")], ["aaa", "bc"]);
+}
+
+#[test]
 fn the_simulator_runs_variants_as_rows() {
     let variant_list = "raft:reads=lease,threephase:mode=quorum";
     let runs = &json_output(&format!("sim --algorithm {variant_list} --seeds 2 --json"))["runs"];

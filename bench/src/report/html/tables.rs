@@ -8,6 +8,7 @@ use super::{
 };
 use crate::report::{
     group::{RunGroup, sorted},
+    hosts::MachineTable,
     labels::distinct_title,
     missing::figure_or_nan,
     model::{Latency, Stages},
@@ -21,6 +22,7 @@ use maud::{Markup, html};
 /// All tables except those of searches.
 pub(super) fn detail_tables(groups: &[RunGroup<'_>]) -> Vec<Part> {
     vec![
+        part("Machines", machines(groups)),
         part("Faults", faults(groups)),
         part("What a closed loop would not have seen", coordinated_omission(groups)),
         part("Latency of all operations", percentiles(groups)),
@@ -47,6 +49,17 @@ fn table_per_group<const N: usize>(
         );
     }
     grid.finish()
+}
+
+/// The CPU use of every machine, the round trips and the limit, in runs with `--hosts`.
+pub(super) fn machines(groups: &[RunGroup<'_>]) -> Option<Markup> {
+    let table = MachineTable::of(groups)?;
+    let mut grid = Grid::new("Machines", table.header, 1);
+    for (group, row) in table.rows {
+        let cells: Vec<_> = row[1..].iter().cloned().map(text_cell).collect();
+        grid.add_row(&row_label(group.first(), &row[0]), group.is_valid(), &cells);
+    }
+    Some(grid.finish())
 }
 
 fn percentiles(groups: &[RunGroup<'_>]) -> Markup {

@@ -6,6 +6,7 @@
 
 mod fault;
 mod figures;
+mod hosts;
 mod load;
 mod run;
 mod search;
@@ -16,6 +17,7 @@ pub use fault::{FaultReport, InDoubt, Outage, Progress, Recovery, SiteOutage};
 pub use figures::{
     Floor, GeneratorCpu, Latency, Pauses, PerOperation, Site, Stages, TimelinePoint,
 };
+pub use hosts::{HostFigures, MachineUsage};
 pub use load::Load;
 pub use run::Run;
 pub use search::{Search, SearchStep};
@@ -97,13 +99,16 @@ pub struct Environment {
     /// The machines of the nodes. Empty if they ran on the machine that the other fields describe.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<Machine>,
+    /// The remote machines that ran only clients.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub client_hosts: Vec<Machine>,
 }
 
 /// A remote machine. A value that it did not report is null.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Machine {
-    /// The address on which its nodes listened.
+    /// The address at which it was reached.
     pub name: String,
     /// The CPU model.
     pub cpu: Option<String>,

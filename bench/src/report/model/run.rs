@@ -1,8 +1,9 @@
 //! One run: its settings and its results.
 
 use super::{
-    BestLeader, CheckReport, Defect, Durability, FaultReport, Floor, GeneratorCpu, Latency, Load,
-    Loop, Pauses, PerOperation, Progress, Setting, Site, Split, Stages, TimelinePoint, Verdict,
+    BestLeader, CheckReport, Defect, Durability, FaultReport, Floor, GeneratorCpu, HostFigures,
+    Latency, Load, Loop, Pauses, PerOperation, Progress, Setting, Site, Split, Stages,
+    TimelinePoint, Verdict,
     settings::{deserialize_split, serialize_split},
 };
 use crate::{
@@ -109,13 +110,16 @@ pub struct Run {
     /// The number of cores that all nodes used together while idle. None if it was not measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_cores: Option<f64>,
-    /// The load generator's CPU time. None if it is unknown, as for clients on other machines.
+    /// The load generator's CPU time. None if it is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generator_cpu: Option<GeneratorCpu>,
     /// The pauses of the clients' machine; of several machines, the one that paused longest in total.
     /// None if they were not measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pauses: Option<Pauses>,
+    /// The distances and the load of the machines. None if the nodes ran on the command's machine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hosts: Option<HostFigures>,
     /// In a study of resilience, the name of the adverse condition. None for the healthy cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub condition: Option<String>,
@@ -223,6 +227,7 @@ impl Default for Run {
             idle_cores: None,
             generator_cpu: None,
             pauses: None,
+            hosts: None,
             condition: None,
             sustained: false,
             in_flight: f64::NAN,

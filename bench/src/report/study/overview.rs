@@ -113,9 +113,10 @@ impl Overview {
         }
         let rate_scale = largest(&loaded, Measure::Goodput);
         let mut rates = rough_column("throughput, writes/s", &loaded, Measure::Goodput, rate_scale);
-        for (cell, peak) in rates.cells.iter_mut().zip(&peaks) {
-            if cell.bar_length.is_finite() && peak.as_ref().is_some_and(|peak| !peak.is_confirmed())
-            {
+        for ((cell, peak), group) in rates.cells.iter_mut().zip(&peaks).zip(&loaded) {
+            let is_lower_bound = peak.as_ref().is_some_and(|peak| !peak.is_confirmed())
+                || group.is_some_and(RunGroup::is_limited_by_client_link);
+            if cell.bar_length.is_finite() && is_lower_bound {
                 cell.text.insert_str(0, "≥ ");
             }
         }
@@ -154,6 +155,7 @@ impl Overview {
             livelocks,
         ];
         let mut lines = Vec::from_iter(self.describe_throughput(&loaded));
+        lines.extend(describe_machines(&loaded));
         lines.extend(describe_latency(&idle));
         lines.extend(self.describe_hot_key(&rows, &with_backoff));
         lines.extend(describe_livelock(&without_backoff));
@@ -312,6 +314,26 @@ fn describe_timeout(report: &Report) -> String {
     timeout.map_or_else(String::new, |(_, value)| format!(", timeout {}", printable(&value)))
 }
 
+/// With `--hosts`: where the load ran, and what limited its throughput.
+fn describe_machines(loaded: &[Option<&RunGroup<'_>>]) -> Option<String> {
+    let group = loaded.iter().flatten().find(|group| group.limit_text().is_some())?;
+    let [between_nodes, from_clients] = group.round_trip_texts();
+    let limits = loaded.iter().flatten().filter_map(|group| Some((group.limit_text()?, *group)));
+    let limits = algorithms_by_text(limits);
+    let limits: Vec<_> = match &limits[..] {
+        [(limit, _)] => vec![limit.clone()],
+        _ => {
+            limits.iter().map(|(limit, names)| format!("{limit} ({})", names.join(", "))).collect()
+        }
+    };
+    Some(format!(
+        "Machines: {}. A round trip takes {between_nodes} between the nodes, and {from_clients} from the \
+         clients. Limit of the throughput: {}.",
+        printable(&group.first().placement),
+        limits.join("; ")
+    ))
+}
+
 fn describe_latency(idle: &[Option<&RunGroup<'_>>]) -> Option<String> {
     let run = idle.iter().flatten().next()?.first();
     Some(format!(
@@ -324,18 +346,29 @@ fn describe_latency(idle: &[Option<&RunGroup<'_>>]) -> Option<String> {
 
 /// The options of these groups that the titles of their rows do not show, each with its algorithms.
 fn added_options(rows: &[&Run], groups: &[Option<&RunGroup<'_>>]) -> Vec<(String, Vec<String>)> {
-    let mut options: Vec<(String, Vec<String>)> = Vec::new();
+    let mut options = Vec::new();
     for (row, group) in rows.iter().zip(groups) {
-        let group_options = group.iter().flat_map(|group| &group.first().options);
-        for (name, value) in group_options.filter(|(name, _)| !row.options.contains_key(*name)) {
-            let option = printable(&format!("{name}={value}"));
-            match options.iter_mut().find(|(existing, _)| *existing == option) {
-                Some((_, algorithms)) => algorithms.push(row.algorithm.clone()),
-                None => options.push((option, vec![row.algorithm.clone()])),
-            }
+        let Some(group) = group else { continue };
+        let added =
+            group.first().options.iter().filter(|(name, _)| !row.options.contains_key(*name));
+        options.extend(added.map(|(name, value)| (printable(&format!("{name}={value}")), *group)));
+    }
+    algorithms_by_text(options)
+}
+
+/// Each distinct text with the algorithms of its groups, in their order.
+fn algorithms_by_text<'g, 'a: 'g>(
+    texts: impl IntoIterator<Item = (String, &'g RunGroup<'a>)>,
+) -> Vec<(String, Vec<String>)> {
+    let mut entries: Vec<(String, Vec<String>)> = Vec::new();
+    for (text, group) in texts {
+        let algorithm = group.first().algorithm.clone();
+        match entries.iter_mut().find(|(existing, _)| *existing == text) {
+            Some((_, algorithms)) => algorithms.push(algorithm),
+            None => entries.push((text, vec![algorithm])),
         }
     }
-    options
+    entries
 }
 
 /// Names the conditions of the livelocks among these groups, which have no back-off.

@@ -4,6 +4,8 @@
 //! # listen address           ssh destination       data directory          installed program
 //! 10.0.0.1
 //! db2.example.org            ssh=me@db2            folder=/data/xtask      program=/usr/local/bin/xtask
+//! ubuntu@db3.example.org
+//! clients=ubuntu@load1.example.org
 //! ```
 
 use crate::exit_status::refusal;
@@ -18,12 +20,15 @@ use std::{
 /// A directory that is on disk and survives a reboot.
 const DEFAULT_DIRECTORY: &str = "/var/tmp";
 
+/// Precedes a machine that runs only clients.
+const CLIENTS_PREFIX: &str = "clients=";
+
 /// One machine.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Spec {
     /// The address or host name as it was given.
     name: String,
-    /// The address on which its nodes listen and are reached.
+    /// The address at which it is reached.
     pub(crate) address: IpAddr,
     /// The destination for ssh; the address when not given.
     pub(crate) ssh_destination: String,
@@ -31,6 +36,8 @@ pub(crate) struct Spec {
     pub(crate) program: Option<String>,
     /// The directory in which nodes keep their data.
     pub(crate) directory: String,
+    /// Whether it runs nodes. Otherwise it runs only clients.
+    pub(crate) has_nodes: bool,
 }
 
 /// Reads the file, or the list when there is no such file.
@@ -89,6 +96,9 @@ fn check_reachability(hosts: Vec<Spec>) -> Result<Vec<Spec>, String> {
     if hosts.is_empty() {
         return Err("it names no host".to_owned());
     }
+    if !hosts.iter().any(|spec| spec.has_nodes) {
+        return Err(format!("it names no host for nodes; add one without {CLIENTS_PREFIX}"));
+    }
     // Many machines resolve their own name to a loopback address.
     let (loopback_hosts, other_hosts): (Vec<_>, Vec<_>) =
         hosts.iter().partition(|spec| spec.address.is_loopback());
@@ -106,16 +116,27 @@ fn check_reachability(hosts: Vec<Spec>) -> Result<Vec<Spec>, String> {
 }
 
 fn parse_host<'a>(
-    name: &str,
+    first_word: &str,
     words: impl Iterator<Item = &'a str>,
     resolve: Resolver,
 ) -> Result<Spec, String> {
+    let destination = first_word.strip_prefix(CLIENTS_PREFIX).unwrap_or(first_word);
+    let name = match destination.split_once('@') {
+        Some((user, _))
+            if user.is_empty() || user.starts_with('-') || !user.chars().all(is_shell_safe) =>
+        {
+            return Err(format!("`{destination}` is not an ssh destination, such as ubuntu@db1"));
+        }
+        Some((_, name)) => name,
+        None => destination,
+    };
     let mut spec = Spec {
         name: name.to_owned(),
         address: parse_listen_address(name, resolve)?,
-        ssh_destination: name.to_owned(),
+        ssh_destination: destination.to_owned(),
         program: None,
         directory: DEFAULT_DIRECTORY.to_owned(),
+        has_nodes: !first_word.starts_with(CLIENTS_PREFIX),
     };
     let mut seen_keys = Vec::new();
     for word in words {
@@ -160,9 +181,6 @@ fn resolve_host_name(text: &str, resolve: Resolver) -> Result<IpAddr, String> {
     if let Ok(socket_address) = text.parse::<SocketAddr>() {
         let ip = socket_address.ip();
         return Err(format!("`{text}`: every node chooses its port: write {ip}"));
-    }
-    if let Some((_, host)) = text.split_once('@') {
-        return Err(format!("`{text}` is for ssh: write {host} ssh={text}"));
     }
     let is_valid_label = |part: &str| {
         let mut letters = part.chars();
@@ -242,6 +260,16 @@ mod tests {
     }
 
     #[test]
+    fn a_host_may_have_a_user_and_may_run_only_clients() {
+        let hosts =
+            parse_list("ubuntu@db1,clients=me@10.0.0.9", fake_resolver).expect("it is good");
+        let hosts =
+            hosts.iter().map(|spec| (spec.address, &spec.ssh_destination[..], spec.has_nodes));
+        let address = |last_octet| IpAddr::from([10, 0, 0, last_octet]);
+        assert!(hosts.eq([(address(1), "ubuntu@db1", true), (address(9), "me@10.0.0.9", false)]));
+    }
+
+    #[test]
     fn error_names_its_line() {
         for (text, expected) in [
             ("", "it names no host"),
@@ -251,7 +279,8 @@ mod tests {
             ("10.0.0.1,10.0.0.2", "neither an IP address nor a host name"),
             ("0.0.0.0", "not the address of a single machine"),
             ("10.0.0.1:7001", "write 10.0.0.1"),
-            ("me@db2", "write db2 ssh=me@db2"),
+            ("-oUser=x@db1", "is not an ssh destination"),
+            ("clients=db1", "no host for nodes"),
             ("::1 port=7", "line 1: `port=7` is not one of"),
             ("::1 folder=/a;reboot", "letters, digits"),
             ("::1 ssh=-oProxyCommand=x", "letters, digits"),

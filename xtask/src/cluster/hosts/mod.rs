@@ -1,10 +1,11 @@
-//! `--hosts FILE`: nodes on other machines, over ssh.
+//! `--hosts FILE`: nodes and clients on other machines, over ssh.
 //!
 //! One shell per machine stays open while the command runs, and is used to create directories, send
 //! files and signal processes. When the shell exits, for any reason, it kills the nodes and removes
 //! their directory. Each node has its own ssh connection for its standard input and output, and
-//! exits when that closes.
+//! exits when that closes. A lost shell is opened again before the next run.
 
+mod address;
 mod file;
 mod hardware;
 mod shell;
@@ -17,7 +18,7 @@ pub(crate) use ssh::{Session, open_log, read_line};
 use crate::{
     cluster::{directory::is_memory_fs_type, fault::Schedule, program},
     exit_status::refusal,
-    proc::{self, Usage},
+    proc::{self, CpuTicks, Usage},
 };
 use anyhow::{Context as _, bail};
 use bench::report::model::Machine;
@@ -25,22 +26,29 @@ use consensus_core::{
     NodeId,
     fault::{Fault, FaultFamily},
 };
+use futures_util::future::join_all;
 use rustix::process::Signal;
 use shell::Shell;
 use ssh::Ssh;
 use std::{
-    fs,
+    fmt, fs,
     net::IpAddr,
     path::Path,
-    sync::{Arc, OnceLock},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
 /// The placement in reports when nodes and clients share one machine.
 pub(crate) const SAME_HOST: &str = "same host";
 
-/// The machines to which nodes are assigned round-robin. If empty, all nodes run locally.
+/// The other machines. If there are none, everything runs locally.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Hosts(Vec<Arc<Host>>);
+pub(crate) struct Hosts {
+    /// The machines with the connections that this value uses.
+    all: Vec<Arc<Host>>,
+    /// The same machines with their newest connections, shared by all clones.
+    newest: Arc<Mutex<Vec<Arc<Host>>>>,
+    shells: OpenShells,
+}
 
 /// A machine that is ready to run a node, given a configuration.
 #[derive(Debug)]
@@ -54,6 +62,8 @@ pub(crate) struct Host {
     /// This command's directory on the machine. It is removed when the shell exits.
     base_dir: String,
     program: String,
+    /// Differs from the address in `spec` if that is translated.
+    listen_address: IpAddr,
     /// Whether the first node there responded to UDP from this machine.
     pub(super) first_probe_succeeded: OnceLock<bool>,
 }
@@ -72,7 +82,8 @@ impl Hosts {
         let ssh_args: Vec<String> = ssh_command.split_whitespace().map(str::to_owned).collect();
         let mut hosts = Vec::new();
         for spec in specs {
-            let host = Host::open(spec, &ssh_args, shells).await.map_err(|error| {
+            let ssh = Ssh::new(&ssh_args, &spec.ssh_destination);
+            let host = Host::open(spec, ssh, shells).await.map_err(|error| {
                 let reason = crate::exit_status::one_line(&error);
                 refusal(format!("host {}: {reason}", spec.ssh_destination))
             })?;
@@ -80,28 +91,64 @@ impl Hosts {
             crate::output::eshowln!("host {}: {}", spec.ssh_destination, host.machine);
             hosts.push(Arc::new(host));
         }
-        Ok(Self(hosts))
+        Ok(Self { all: hosts.clone(), newest: Arc::new(Mutex::new(hosts)), shells: shells.clone() })
+    }
+
+    /// The same machines, after connecting again to those whose connection was lost.
+    ///
+    /// # Errors
+    /// Names a machine that cannot be reached any more.
+    pub(crate) async fn reconnected(&self) -> anyhow::Result<Self> {
+        let mut all = self.lock_newest().clone();
+        let connection_states = join_all(all.iter().map(|host| host.is_connected())).await;
+        for (index, is_connected) in connection_states.into_iter().enumerate() {
+            if !is_connected {
+                all[index] = Arc::new(all[index].reopen(&self.shells).await?);
+                self.lock_newest()[index] = Arc::clone(&all[index]);
+            }
+        }
+        Ok(Self { all, ..self.clone() })
+    }
+
+    /// Whether the newest connection to some machine is lost.
+    pub(crate) async fn has_lost_connection(&self) -> bool {
+        let all = self.lock_newest().clone();
+        join_all(all.iter().map(|host| host.is_connected())).await.contains(&false)
+    }
+
+    fn lock_newest(&self) -> MutexGuard<'_, Vec<Arc<Host>>> {
+        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The machines as they were given.
+    pub(crate) fn specs(&self) -> Vec<Spec> {
+        self.all.iter().map(|host| host.spec.clone()).collect()
+    }
+
+    /// The machines to which nodes are assigned round-robin.
+    pub(crate) fn for_nodes(&self) -> impl Iterator<Item = &Arc<Host>> + Clone {
+        self.all.iter().filter(|host| host.spec.has_nodes)
+    }
+
+    /// The machines that run only clients.
+    pub(crate) fn for_clients(&self) -> impl Iterator<Item = &Arc<Host>> {
+        self.all.iter().filter(|host| !host.spec.has_nodes)
     }
 
     /// Whether nodes run on this machine.
     pub(crate) fn is_local(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    /// The hardware of each machine.
-    pub(crate) fn machines(&self) -> Vec<Machine> {
-        self.0.iter().map(|host| host.machine.clone()).collect()
+        self.all.is_empty()
     }
 
     /// A node's machine; `None` if it runs locally.
     pub(crate) fn host_of(&self, node: NodeId) -> Option<&Arc<Host>> {
         let node_index = usize::from(node.0).saturating_sub(1);
-        self.0.get(node_index % self.0.len().max(1))
+        self.for_nodes().cycle().nth(node_index)
     }
 
     /// The first machine on which nodes keep their files in memory, and the directory there.
     pub(crate) async fn find_in_memory_directory(&self) -> Option<(&str, &str)> {
-        for host in &self.0 {
+        for host in self.for_nodes() {
             if host.is_in_memory().await {
                 return Some((host.spec.ssh_destination.as_str(), host.spec.directory.as_str()));
             }
@@ -111,15 +158,16 @@ impl Hosts {
 
     /// Kills the nodes of one cluster on all machines, and removes their directories.
     pub(crate) fn remove_cluster(&self, cluster_name: &str) {
-        for host in &self.0 {
+        for host in &self.all {
             let directory = host.cluster_directory(cluster_name);
             host.shell.enqueue_script(&cleanup_script(&directory, &format!("{directory}/*.pid")));
         }
     }
 
-    /// The placement of clients and nodes, for reports.
+    /// The placement of the nodes, for reports.
     pub(crate) fn placement(specs: &[Spec]) -> String {
-        let addresses: Vec<_> = specs.iter().map(|spec| spec.address.to_string()).collect();
+        let node_specs = specs.iter().filter(|spec| spec.has_nodes);
+        let addresses: Vec<_> = node_specs.map(|spec| spec.address.to_string()).collect();
         match addresses[..] {
             [] => SAME_HOST.to_owned(),
             _ => format!("nodes on {}", addresses.join(", ")),
@@ -147,8 +195,7 @@ impl Hosts {
 }
 
 impl Host {
-    async fn open(spec: &Spec, ssh_args: &[String], shells: &OpenShells) -> anyhow::Result<Self> {
-        let ssh = Ssh::new(ssh_args, &spec.ssh_destination);
+    async fn open(spec: &Spec, ssh: Ssh, shells: &OpenShells) -> anyhow::Result<Self> {
         let shell = Shell::open(&ssh, shells).await;
         let shell = shell.context("cannot be reached by ssh")?;
         let platform = shell.run_script("uname -sm").await?.trim().to_owned();
@@ -170,6 +217,7 @@ impl Host {
             program: format!("{base_dir}/program"),
             spec: spec.clone(),
             machine: hardware::describe(&shell, spec.address.to_string()).await,
+            listen_address: address::listen_address(&shell, spec.address).await,
             ssh,
             shell,
             platform,
@@ -178,6 +226,27 @@ impl Host {
         };
         host.ensure_program().await?;
         Ok(host)
+    }
+
+    async fn is_connected(&self) -> bool {
+        self.shell.run_script("true").await.is_ok()
+    }
+
+    /// Opens the machine again, in a new directory.
+    async fn reopen(&self, shells: &OpenShells) -> anyhow::Result<Self> {
+        let host = Self::open(&self.spec, self.ssh.clone(), shells)
+            .await
+            .with_context(|| self.to_string())?;
+        // A shell that was killed, as by a reboot, has not cleaned up.
+        let old_dir = &self.base_dir;
+        host.shell.enqueue_script(&cleanup_script(old_dir, &format!("{old_dir}/*/*.pid")));
+        crate::output::eshowln!("{host}: connected again");
+        Ok(host)
+    }
+
+    /// Executes a script of a run. Its error names the machine.
+    async fn run_script(&self, script: &str) -> anyhow::Result<String> {
+        self.shell.run_script(script).await.with_context(|| self.to_string())
     }
 
     /// Makes sure that there is a program to run nodes with.
@@ -235,9 +304,24 @@ impl Host {
         u64::from_str_radix(fs_type.trim(), 16).is_ok_and(is_memory_fs_type)
     }
 
-    /// The address at which nodes listen there.
+    /// The address at which others reach it.
     pub(crate) fn address(&self) -> IpAddr {
         self.spec.address
+    }
+
+    /// The address on which nodes listen there.
+    pub(crate) const fn listen_address(&self) -> IpAddr {
+        self.listen_address
+    }
+
+    /// Its hardware.
+    pub(crate) const fn machine(&self) -> &Machine {
+        &self.machine
+    }
+
+    /// The CPU time of the whole machine; `None` if it does not report that.
+    pub(crate) async fn cpu_ticks(&self) -> Option<CpuTicks> {
+        CpuTicks::parse(&self.shell.run_script("head -n 1 /proc/stat").await.ok()?)
     }
 
     /// The directory of one cluster there.
@@ -266,7 +350,7 @@ impl Host {
                 text.trim_end()
             ));
         }
-        self.shell.run_script(&script).await.map(drop)
+        self.run_script(&script).await.map(drop)
     }
 
     /// Formats a new disk for the node whose configuration is there.
@@ -277,7 +361,7 @@ impl Host {
         let (program, directory) = (&self.program, self.cluster_directory(cluster_name));
         let format_command =
             format!("{program} node --config {directory}/node-{node}.toml --format");
-        self.shell.run_script(&format_command).await.map(drop)
+        self.run_script(&format_command).await.map(drop)
     }
 
     /// Starts a node there, with its standard error in the local file `log`.
@@ -294,22 +378,22 @@ impl Host {
         let script = format!(
             "echo $$ > {directory}/node-{node}.pid; exec {program} node --config {directory}/node-{node}.toml"
         );
-        self.ssh.start(&script, Some(log)).await
+        self.ssh.start(&script, Some(log)).await.with_context(|| self.to_string())
     }
 
-    /// Starts the load generator of a site there. Its process ID goes into a file, so that it is
+    /// Starts a load generator there. Its process ID goes into a file, so that it is
     /// killed together with the nodes.
     ///
     /// # Errors
-    /// If the machine cannot be reached, or the generator's binary results would be corrupted.
+    /// If the machine cannot be reached, or the generator's lines would be changed on the way.
     pub(crate) async fn start_load_generator(
         &self,
         cluster_name: &str,
-        site_index: usize,
+        index: usize,
     ) -> anyhow::Result<Session> {
         let (program, directory) = (&self.program, self.cluster_directory(cluster_name));
         let script =
-            format!("echo $$ > {directory}/load-{site_index}.pid; exec {program} load {directory}");
+            format!("echo $$ > {directory}/load-{index}.pid; exec {program} load {directory}");
         let session = self.ssh.start(&script, None).await?;
         session.require_binary("connect without a terminal, or run the clients on this machine")?;
         Ok(session)
@@ -341,9 +425,17 @@ impl Host {
             let ps_output = self.shell.run_script(&format!("ps -o time= -p {pid}")).await?;
             return Ok(proc::parse_ps(&ps_output)?);
         }
-        let stat = self.shell.run_script(&format!("cat /proc/{pid}/stat")).await?;
-        let status = self.shell.run_script(&format!("cat /proc/{pid}/status")).await?;
-        Ok(proc::parse_proc(&stat, &status)?)
+        // One script, so that the distance to the machine delays the sample only once.
+        let files =
+            self.shell.run_script(&format!("cat /proc/{pid}/stat /proc/{pid}/status")).await?;
+        let (stat, status) = files.split_once('\n').unwrap_or((&files, ""));
+        Ok(proc::parse_proc(stat, status)?)
+    }
+}
+
+impl fmt::Display for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "host {}", self.spec.ssh_destination)
     }
 }
 
@@ -373,5 +465,26 @@ mod tests {
             assert!(error.to_string().contains("leave --hosts out"), "{error}");
             Hosts::validate_faults(&[], &faults).expect("the nodes are here");
         }
+    }
+
+    #[tokio::test]
+    async fn a_lost_connection_names_its_host_and_is_opened_again() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let ssh = directory.path().join("ssh");
+        fs::write(&ssh, "while [ $# -gt 2 ]; do shift; done; exec sh -c \"$2\"")
+            .expect("it is ours");
+        let mut specs = read(Path::new("me@127.0.0.1,")).expect("an address");
+        specs[0].program = Some("true".to_owned());
+        specs[0].directory = directory.path().join("far").display().to_string();
+        let shells = OpenShells::default();
+        let hosts = Hosts::open(&specs, &format!("sh {}", ssh.display()), &shells).await;
+        let hosts = hosts.expect("there is a shell");
+        let error = hosts.all[0].run_script("kill -9 $$").await.expect_err("the shell is gone");
+        assert_eq!(error.to_string(), "host me@127.0.0.1");
+        assert!(hosts.has_lost_connection().await);
+
+        let reconnected = hosts.reconnected().await.expect("the host accepts connections");
+        assert!(reconnected.all[0].is_connected().await && !hosts.has_lost_connection().await);
+        assert!(!Path::new(&hosts.all[0].base_dir).exists());
     }
 }

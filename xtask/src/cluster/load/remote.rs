@@ -1,27 +1,32 @@
-//! Load generators on the machines of `--hosts`: one process for each site, beside its nearest node.
+//! Load generators on the machines of `--hosts`: one process for each site, beside its nearest node, or
+//! one on each machine for clients.
 //!
 //! ```text
 //! parent    → stdin    an `Assignment`, as one line of JSON
 //! generator → stdout   ready
 //! parent    → stdin    start
-//! generator → stdout   a `Summary` as one line of JSON, then the journal of its operations
+//! generator → stdout   `Update`s as lines of JSON; the last has a `Summary`
 //! ```
 //!
 //! Each generator times operations by its own clock, from the arrival of `start`. Their measured
 //! windows therefore differ by the delay of ssh, which is too coarse to order a history.
 
-use super::{Connections, Load, LoadSpec, clients_at, start};
+use super::{Connections, Load, LoadSpec, clients, clients_at, start};
 use crate::{
     certs::Files,
     cluster::{
-        hosts::{Host, Session},
-        nodes::{Nodes, client},
+        generator_cpu::CpuSample,
+        hosts::{Host, Hosts, Session},
+        nodes::{Nodes, client, reachable::round_trip},
+        pauses::PauseWatcher,
         plan::Plan,
     },
     exit_status::DONE,
 };
 use anyhow::{Context as _, anyhow, ensure};
+use bench::report::model::Pauses;
 use consensus_core::NodeId;
+use futures_util::future::try_join_all;
 use net_quic::Role;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -29,37 +34,52 @@ use std::{
     io::{self, Write as _},
     net::SocketAddr,
     path::Path,
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
 use tokio::{
-    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _},
-    time::{Instant, timeout},
+    io::{AsyncBufReadExt as _, AsyncWriteExt as _},
+    task::JoinSet,
+    time::{Instant, sleep_until, timeout},
 };
 
 const READY_LINE: &str = "ready\n";
 const START_LINE: &str = "start\n";
 /// Time limit for opening the clients' sessions, in addition to the slack of the links.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time limit for the summary after the run, in addition to the clients' timeout.
-const SUMMARY_TIMEOUT: Duration = Duration::from_secs(30);
+/// A generator hands over its figures this often, so that its memory does not grow.
+const UPDATE_INTERVAL: Duration = Duration::from_secs(10);
+/// Time limit for the next update.
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The work of one generator.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Assignment {
     load: LoadSpec,
-    site: usize,
+    /// None on a machine for clients, whose part `load` names.
+    site: Option<usize>,
     addresses: BTreeMap<u16, SocketAddr>,
 }
 
-/// Precedes the journal.
 #[derive(Serialize, Deserialize)]
-struct Summary {
-    journal_bytes: u64,
+struct Update {
+    /// The operations since the previous update.
+    figures: String,
+    summary: Option<Summary>,
+}
+
+/// What a generator has observed besides its operations.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Summary {
     /// The most common reason for which nodes rejected operations.
-    #[serde(rename = "refused")]
     most_common_rejection: Option<String>,
+    /// To the node that its clients call first.
+    pub(crate) round_trip: Duration,
+    /// The number of cores that it kept busy within the measurement window.
+    pub(crate) cores: Option<f64>,
+    pub(crate) pauses: Option<Pauses>,
 }
 
 /// The generators of a run. Dropping them closes their input, upon which they exit.
@@ -67,13 +87,22 @@ struct Summary {
 pub(crate) struct Generators(Vec<Generator>);
 
 struct Generator {
-    /// The name of its site.
-    site: String,
+    /// Names it and its machine in errors.
+    name: String,
     session: Session,
 }
 
+/// The machine of each generator of a plan, and the index of its site.
+pub(crate) fn placements<'a>(plan: &Plan, hosts: &'a Hosts) -> Vec<(&'a Arc<Host>, Option<usize>)> {
+    let sites = plan.sites.iter().enumerate();
+    let beside_nodes =
+        sites.filter_map(|(index, site)| Some((hosts.host_of(site.nearest_node())?, Some(index))));
+    let client_hosts = hosts.for_clients().take(plan.client_hosts.len());
+    beside_nodes.chain(client_hosts.map(|host| (host, None))).collect()
+}
+
 impl Generators {
-    /// Starts a generator for each site, and waits until all have connected their clients.
+    /// Starts the generators, and waits until all have connected their clients.
     ///
     /// # Errors
     /// When one fails, with its error output.
@@ -82,30 +111,26 @@ impl Generators {
         load: &LoadSpec,
         nodes: &Nodes,
     ) -> anyhow::Result<Self> {
-        let mut generators = Vec::new();
-        for (index, site) in plan.sites.iter().enumerate() {
-            let (host, cluster_name, directory) = nodes.location(site.nearest_node());
-            let host = host.context("the nodes run on this machine")?;
-            let mut generator =
-                Generator::spawn(&site.name, index, host, cluster_name, directory).await?;
+        let (hosts, cluster_name, directory) = nodes.location();
+        let placements = placements(plan, hosts);
+        let prepare = async |index: usize| {
+            let (host, site) = placements[index];
+            let mut generator = Generator::spawn(index, host, cluster_name, directory).await?;
             let addresses = nodes.addresses().iter();
             let assignment = Assignment {
-                load: load.clone(),
-                site: index,
+                load: match site {
+                    Some(_) => load.clone(),
+                    None => load.part(index as u32, placements.len() as u32),
+                },
+                site,
                 addresses: addresses.map(|(node, address)| (node.0, *address)).collect(),
             };
             generator.send(&(serde_json::to_string(&assignment)? + "\n")).await?;
-            generators.push(generator);
-        }
-        for generator in &mut generators {
             let line = generator.receive(READY_TIMEOUT + nodes.slack()).await?;
-            ensure!(
-                line == READY_LINE,
-                "the load generator at {} printed {line:?}",
-                generator.site
-            );
-        }
-        Ok(Self(generators))
+            ensure!(line == READY_LINE, "{} printed {line:?}", generator.name);
+            Ok(generator)
+        };
+        Ok(Self(try_join_all((0..placements.len()).map(prepare)).await?))
     }
 
     /// Starts the load.
@@ -119,38 +144,19 @@ impl Generators {
         Ok(())
     }
 
-    /// Waits for the end of the load, and adds the operations of all generators to its records.
+    /// Adds the operations of all generators to the load's records, until they have ended.
     ///
     /// # Errors
-    /// When a generator has failed: figures without one of the sites would mislead.
-    pub(crate) async fn collect(self, load: &Load<Connections>) -> anyhow::Result<()> {
-        for mut generator in self.0 {
-            let line = generator.receive(SUMMARY_TIMEOUT + load.window.timeout).await?;
-            let context = || format!("reading the results of the clients at {}", generator.site);
-            let summary: Summary = serde_json::from_str(&line).with_context(context)?;
-            let mut journal = Vec::new();
-            let mut journal_reader = generator.session.stdout.take(summary.journal_bytes);
-            let received_bytes =
-                journal_reader.read_to_end(&mut journal).await.with_context(context)?;
-            ensure!(
-                received_bytes as u64 == summary.journal_bytes,
-                "{}: they are incomplete",
-                context()
-            );
-            load.records.replay(&journal, load.clients).with_context(context)?;
-            if let Some(reason) = summary.most_common_rejection {
-                load.refusals.note(&reason);
-            }
-        }
-        Ok(())
+    /// When a generator has failed: figures without its clients would mislead.
+    pub(crate) async fn collect(self, load: &Load<Connections>) -> anyhow::Result<Vec<Summary>> {
+        try_join_all(self.0.into_iter().map(|generator| generator.collect(load))).await
     }
 }
 
 impl Generator {
     /// Copies the clients' certificate from `directory` to the host, and starts the process there.
     async fn spawn(
-        site_name: &str,
-        site_index: usize,
+        index: usize,
         host: &Host,
         cluster_name: &str,
         directory: &Path,
@@ -158,12 +164,24 @@ impl Generator {
         let Files { certificate, key, authority } = Files::of(Role::Client, Path::new(""));
         let files = [certificate, key, authority].map(|file| file.display().to_string());
         host.upload_files(cluster_name, directory, &files).await?;
-        let session = host.start_load_generator(cluster_name, site_index).await;
-        Ok(Self {
-            site: site_name.to_owned(),
-            session: session
-                .with_context(|| format!("starting the load generator at {site_name}"))?,
-        })
+        let name = format!("the load generator on {host}");
+        let session = host.start_load_generator(cluster_name, index).await;
+        Ok(Self { session: session.with_context(|| format!("starting {name}"))?, name })
+    }
+
+    async fn collect(mut self, load: &Load<Connections>) -> anyhow::Result<Summary> {
+        loop {
+            let line = self.receive(UPDATE_TIMEOUT).await?;
+            let context = || format!("reading the results of {}", self.name);
+            let update: Update = serde_json::from_str(&line).with_context(context)?;
+            load.records.add_figures(&update.figures).with_context(context)?;
+            if let Some(summary) = update.summary {
+                if let Some(reason) = &summary.most_common_rejection {
+                    load.refusals.note(reason);
+                }
+                return Ok(summary);
+            }
+        }
     }
 
     async fn send(&mut self, line: &str) -> anyhow::Result<()> {
@@ -185,27 +203,37 @@ impl Generator {
     async fn failure(&mut self, description: &str) -> anyhow::Error {
         let stderr = self.session.stderr.tail().await;
         let last_line = stderr.lines().last().unwrap_or("it printed no error");
-        anyhow!("the load generator at {} {description}: {last_line}", self.site)
+        anyhow!("{} {description}: {last_line}", self.name)
     }
 }
 
 /// The hidden command `load`: runs one generator, with the clients' certificate in `directory`.
 ///
 /// # Errors
-/// When the assignment is invalid, or the parent has gone.
+/// When the assignment is invalid, the nodes cannot be reached, or the parent has gone.
 pub(crate) fn command(directory: &Path) -> anyhow::Result<u8> {
-    let Assignment { load, site, addresses } = serde_json::from_str(&read_line()?)
+    let Assignment { load: spec, site, addresses } = serde_json::from_str(&read_line()?)
         .context("reading the assignment; all machines must run the same version")?;
     let addresses: BTreeMap<_, _> =
         addresses.into_iter().map(|(node, address)| (NodeId(node), address)).collect();
     crate::proc::raise_open_files_limit();
     let runtime = tokio::runtime::Runtime::new().context("starting the runtime")?;
     let _entered = runtime.enter();
-    let mut load = load.build(|link| client(Role::Client, directory, addresses.clone(), link))?;
-    load.records = load.records.with_journal();
-    let load = Arc::new(load);
-    let clients = runtime.block_on(clients_at(&load, site))?;
-    write_output(&[READY_LINE.as_bytes()])?;
+    let first_node = spec.first_node(site);
+    let address = *addresses.get(&first_node).context("the first node has no address")?;
+    let round_trip = runtime.block_on(round_trip(address))?.with_context(|| {
+        format!("node {first_node} at {address} does not respond to UDP from here; allow all UDP ports in the firewall")
+    })?;
+    let load =
+        Arc::new(spec.build(|link| client(Role::Client, directory, addresses.clone(), link))?);
+    let clients = runtime.block_on(async {
+        if let Some(site) = site {
+            return clients_at(&load, site).await;
+        }
+        load.connect().await;
+        clients(&load).await
+    })?;
+    write_line(READY_LINE)?;
     ensure!(read_line()? == START_LINE, "the parent did not start the load");
     std::thread::spawn(|| {
         // The parent sends nothing more, so this returns when it has gone.
@@ -215,15 +243,35 @@ pub(crate) fn command(directory: &Path) -> anyhow::Result<u8> {
     let mut load = Arc::into_inner(load).context("nobody else has the load yet")?;
     load.began = Instant::now();
     let load = Arc::new(load);
-    runtime.block_on(start(&load, clients)?.join_all());
-    load.backlog.check()?;
-    let journal = load.records.take_journal();
-    let summary = Summary {
-        journal_bytes: journal.len() as u64,
-        most_common_rejection: load.refusals.most_common(),
-    };
-    write_output(&[&serde_json::to_vec(&summary)?, b"\n", &journal])?;
+    runtime.block_on(report_until_done(&load, start(&load, clients)?, round_trip))?;
     Ok(DONE)
+}
+
+/// Sends updates until all clients have ended.
+async fn report_until_done(
+    load: &Load<Connections>,
+    client_tasks: JoinSet<()>,
+    round_trip: Duration,
+) -> anyhow::Result<()> {
+    let mut summary = pin!(async {
+        sleep_until(load.began + load.window.warmup).await;
+        let pause_watcher = PauseWatcher::start();
+        let cpu_before = CpuSample::now().await;
+        sleep_until(load.began + load.window.end()).await;
+        let pauses = pause_watcher.finish();
+        let cores = cpu_before.cores_since().await;
+        client_tasks.join_all().await;
+        Summary { most_common_rejection: load.refusals.most_common(), round_trip, cores, pauses }
+    });
+    loop {
+        let summary = timeout(UPDATE_INTERVAL, &mut summary).await.ok();
+        load.backlog.check()?;
+        let update = Update { figures: load.records.take_figures(), summary };
+        write_line(&(serde_json::to_string(&update)? + "\n"))?;
+        if update.summary.is_some() {
+            return Ok(());
+        }
+    }
 }
 
 fn read_line() -> io::Result<String> {
@@ -232,8 +280,8 @@ fn read_line() -> io::Result<String> {
     Ok(line)
 }
 
-fn write_output(parts: &[&[u8]]) -> io::Result<()> {
+fn write_line(line: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
-    parts.iter().try_for_each(|part| out.write_all(part))?;
+    out.write_all(line.as_bytes())?;
     out.flush()
 }

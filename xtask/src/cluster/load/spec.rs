@@ -3,7 +3,7 @@
 use super::{Backlog, Connections, Groups, Load, Outages, RecordShards, Refusals};
 use crate::cluster::{link, plan::Plan, sites::Site};
 use bench::{load::LoadOptions, recorder::Window, report::environment::cores, workload::Workload};
-use consensus_core::Contract;
+use consensus_core::{Contract, NodeId};
 use net_quic::{Client, LinkControl};
 use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
@@ -96,6 +96,18 @@ impl LoadSpec {
         }
     }
 
+    /// The part of the load that one of `count` generators sends.
+    pub(super) fn part(&self, index: u32, count: u32) -> Self {
+        let mut part = self.clone();
+        part.options.generator = Some((index, count));
+        part
+    }
+
+    /// The node that the clients of a site call first, or those without a site.
+    pub(super) fn first_node(&self, site: Option<usize>) -> NodeId {
+        site.and_then(|site| self.sites.get(site)).map_or(NodeId(1), Site::nearest_node)
+    }
+
     /// Builds the load. `connect` opens a socket, behind emulated links if it is given any.
     ///
     /// # Errors
@@ -115,8 +127,10 @@ impl LoadSpec {
         };
         let nearest_nodes: Vec<_> = self.sites.iter().map(Site::nearest_node).collect();
         let groups = groups.with_sites(&nearest_nodes, self.client_count);
+        let generator_count = self.options.generator.map_or(1, |(_, count)| count);
+        let own_client_count = self.client_count.div_ceil(generator_count);
         let mut caller =
-            Connections::new(&open_connections(self.client_count, None)?, &groups.ids());
+            Connections::new(&open_connections(own_client_count, None)?, &groups.ids());
         for site in &self.sites {
             let client_count = self.client_count.div_ceil(self.sites.len() as u32);
             caller.add_site(&open_connections(client_count, site.link()?.as_ref())?, &groups.ids());

@@ -10,12 +10,19 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     time::Duration,
 };
-use tokio::{net::UdpSocket, time::timeout};
+use tokio::{
+    net::UdpSocket,
+    time::{Instant, timeout},
+};
 
 /// Time limit for a response to any probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between probes, which may be lost.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+/// The number of timed probes. The fastest counts, to filter out CPU delays.
+const TIMED_PROBE_COUNT: usize = 3;
+/// A timed probe counts as lost after this long.
+const TIMED_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Nodes {
     /// Waits until every remote node has responded to a datagram.
@@ -57,23 +64,48 @@ impl Nodes {
     }
 }
 
-/// Whether a QUIC endpoint at `address` responds within `time_limit`.
+/// The round trip from this machine to the QUIC endpoint at `address`; `None` if it does not respond.
 ///
-/// The probe has a reserved version, to which an endpoint responds with the versions that it
-/// supports (RFC 9000, section 6). That needs neither certificates nor a protocol that is ready, so
-/// their failures are not blamed on the network.
-async fn responds(address: SocketAddr, time_limit: Duration) -> io::Result<bool> {
+/// # Errors
+/// If nothing can be sent there.
+pub(in crate::cluster) async fn round_trip(address: SocketAddr) -> io::Result<Option<Duration>> {
+    let mut round_trips = Vec::new();
+    for _ in 0..TIMED_PROBE_COUNT {
+        // A new socket cannot receive the late response to an earlier probe.
+        let socket = socket_for(address).await?;
+        let sent_at = Instant::now();
+        socket.send_to(&PROBE, address).await?;
+        if let Ok(result) = timeout(TIMED_PROBE_TIMEOUT, socket.recv_from(&mut [0; 1200])).await {
+            round_trips.push(result.map(|_| sent_at.elapsed())?);
+        }
+    }
+    Ok(round_trips.into_iter().min())
+}
+
+/// A long header, a reserved version and a connection ID of 8 bytes, padded to the minimum size.
+///
+/// An endpoint responds with the versions that it supports (RFC 9000, section 6). That needs neither
+/// certificates nor a protocol that is ready, so their failures are not blamed on the network.
+const PROBE: [u8; 1200] = {
+    let mut probe = [0; 1200];
+    probe.split_at_mut(6).0.copy_from_slice(&[0xc0, 0x1a, 0x2a, 0x3a, 0x4a, 8]);
+    probe
+};
+
+async fn socket_for(address: SocketAddr) -> io::Result<UdpSocket> {
     let local_ip: IpAddr = match address {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let socket = UdpSocket::bind((local_ip, 0)).await?;
-    // A long header, the version and a connection ID of 8 bytes, padded to the minimum size.
-    let mut probe = [0; 1200];
-    probe[..6].copy_from_slice(&[0xc0, 0x1a, 0x2a, 0x3a, 0x4a, 8]);
+    UdpSocket::bind((local_ip, 0)).await
+}
+
+/// Whether a QUIC endpoint at `address` responds within `time_limit`.
+async fn responds(address: SocketAddr, time_limit: Duration) -> io::Result<bool> {
+    let socket = socket_for(address).await?;
     let mut response = [0; 1200];
     for _ in 0..time_limit.as_millis() / PROBE_INTERVAL.as_millis() {
-        socket.send_to(&probe, address).await?;
+        socket.send_to(&PROBE, address).await?;
         if let Ok(receive_result) = timeout(PROBE_INTERVAL, socket.recv_from(&mut response)).await
             && receive_result?.1.port() == address.port()
         {
@@ -86,7 +118,6 @@ async fn responds(address: SocketAddr, time_limit: Duration) -> io::Result<bool>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::time::Instant;
 
     #[tokio::test(start_paused = true)]
     async fn a_port_that_drops_datagrams_is_diagnosed_within_fifteen_seconds() {

@@ -239,3 +239,31 @@ fn conflicts_rates_and_participants_take_lists() {
     let error = validated_plans("--conflicts 10 --keys 64").expect_err("64 clients").to_string();
     assert!(error.contains("raise --keys"), "{error}");
 }
+
+#[test]
+fn a_lease_follows_a_measured_round_trip_unless_the_user_chose_its_length() {
+    let timeout = |line: &str, round_trip_ms| {
+        let plan = &validated_plans(line).expect(line)[0];
+        plan.with_longer_lease(Duration::from_millis(round_trip_ms))?.election_timeout
+    };
+    assert_eq!(timeout("--algorithm raft:reads=lease", 160), Some(Duration::from_millis(640)));
+    assert_eq!(timeout("--algorithm raft:reads=lease", 1), None);
+    assert_eq!(timeout("--algorithm raft:reads=lease --link delay=80ms", 163), None);
+    assert_eq!(timeout("--algorithm raft:reads=lease --election-timeout 200ms", 160), None);
+    assert_eq!(timeout("--algorithm raft", 160), None);
+}
+
+#[test]
+fn machines_for_clients_share_a_load_that_has_no_sites_and_no_history() {
+    let list = std::path::Path::new("10.0.0.1,clients=10.0.0.8,clients=10.0.0.9");
+    let hosts = crate::cluster::read_hosts(list).expect("addresses");
+    for (line, expected) in [
+        ("", "nodes on 10.0.0.1; clients on 10.0.0.8, 10.0.0.9"),
+        ("--clients 1", "nodes on 10.0.0.1; clients on 10.0.0.8"),
+        ("--check", "nodes on 10.0.0.1"),
+        ("--clients-at all", "nodes on 10.0.0.1"),
+    ] {
+        let plans = build_plans(&parse_flags(line), &["raft"], &[], &hosts, 7).expect(line);
+        assert_eq!(plans[0].describe_placement(), expected);
+    }
+}

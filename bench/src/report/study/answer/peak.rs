@@ -38,12 +38,16 @@ impl Results<'_, '_> {
         let groups: Vec<_> = peaks.iter().map(|peak| Some(peak.as_ref()?.group)).collect();
         let mut unconfirmed_runs = Vec::new();
         let mut limited_runs = Vec::new();
+        let mut link_limited_runs = Vec::new();
         for (row, peak) in self.rows.iter().zip(&peaks) {
             if !peak.as_ref().is_some_and(Peak::is_confirmed) {
                 unconfirmed_runs.push(row[0].first());
             }
             if peak.as_ref().is_some_and(Peak::is_limited_by_generator) {
                 limited_runs.push(row[0].first());
+            }
+            if peak.as_ref().is_some_and(|peak| peak.group.is_limited_by_client_link()) {
+                link_limited_runs.push(row[0].first());
             }
         }
         let sentences = vec![
@@ -54,6 +58,7 @@ impl Results<'_, '_> {
             ),
             self.list_sentence("May do more with more clients", &unconfirmed_runs),
             self.list_sentence("Limited by the load generator", &limited_runs),
+            self.list_sentence("Limited by the clients' link", &link_limited_runs),
         ];
         let text_column = |title: &str, text: fn(&Peak<'_, '_>) -> Option<String>| Column {
             title: title.to_owned(),
@@ -62,7 +67,7 @@ impl Results<'_, '_> {
                 .map(|peak| Cell::without_bar(peak.as_ref().and_then(text)))
                 .collect(),
         };
-        let columns = vec![
+        let mut columns = vec![
             Column::new("writes/s", &groups, Measure::Goodput),
             text_column("clients", |peak| {
                 Some(format_thousands(peak.group.first().clients.into()))
@@ -74,6 +79,9 @@ impl Results<'_, '_> {
             Column::new("write, p99", &groups, Measure::WriteP99),
             text_column("CPU share, clients", |peak| peak.group.generator_cpu_text()),
         ];
+        if groups.iter().flatten().any(|group| group.limit_text().is_some()) {
+            columns.push(text_column("limit", |peak| peak.group.limit_text()));
+        }
         (sentences, columns)
     }
 }
