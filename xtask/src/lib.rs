@@ -68,6 +68,7 @@ pub fn run<R: Registry>() -> ExitCode {
     exit_status::status(match arguments.command {
         Command::Cluster(flags) => cluster::command(&flags, Catalogue::of::<R>()),
         Command::Load { directory } => cluster::generate_load(&directory),
+        Command::RoundTrip { addresses } => cluster::print_round_trip(&addresses),
         Command::Study(flags) => study::command(&flags, Catalogue::of::<R>()),
         Command::Server(command) => consensus_node::execute::<Served<R>>(&command),
         Command::Sim(flags) => sim::command::<R>(&flags),

@@ -182,7 +182,7 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
 /// only once nodes run there, so nodes whose lease is too short for them are replaced.
 async fn start_nodes(job: &Job<'_>, hosts: &Hosts) -> anyhow::Result<(Nodes, Plan)> {
     let nodes = Nodes::start(job.plan, job.parent_dir, hosts).await?;
-    // Without the nodes' own figures, the estimate behind the slack has to do.
+    // Without a measurement, the estimate behind the slack has to do.
     let round_trip = nodes.max_peer_rtt().unwrap_or(nodes.slack() / link::SLACK_ROUND_TRIPS);
     let Some(plan) = job.plan.with_longer_lease(round_trip).filter(|_| !hosts.is_local()) else {
         return Ok((nodes, job.plan.clone()));

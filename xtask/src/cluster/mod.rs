@@ -59,6 +59,7 @@ pub(crate) use directories::{
     source_tree_in_use, target_dir,
 };
 pub(crate) use load::remote::command as generate_load;
+pub(crate) use nodes::reachable::print_round_trip;
 pub(crate) use peak::PeakSearch;
 
 pub(crate) use hosts::{Hosts, OpenShells, Spec as HostSpec, read as read_hosts};

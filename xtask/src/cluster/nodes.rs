@@ -69,7 +69,7 @@ pub(crate) struct Nodes {
     slack: Duration,
     /// The longest round trip from this machine to a node on another one.
     max_client_rtt: Duration,
-    /// The longest round trip between two remote nodes, if all have reported theirs.
+    /// The longest round trip between two remote nodes, with any emulated delay, if it is known.
     max_peer_rtt: Option<Duration>,
 }
 
@@ -132,6 +132,8 @@ impl Nodes {
         if !hosts.is_local() {
             nodes.check_reachable().await?;
             nodes.measure_rtts().await;
+            let round_trip = nodes.probe_peer_round_trips().await;
+            nodes.max_peer_rtt = round_trip.map(|round_trip| round_trip + links.round_trip_max());
         }
         Ok(nodes)
     }
@@ -198,7 +200,7 @@ impl Nodes {
         (&self.hosts, &self.cluster_name, self.directory.path())
     }
 
-    /// The longest round trip between two remote nodes, if all have reported theirs.
+    /// The longest round trip between two remote nodes, with any emulated delay, if it is known.
     pub(super) const fn max_peer_rtt(&self) -> Option<Duration> {
         self.max_peer_rtt
     }

@@ -11,7 +11,7 @@ pub(crate) use sim::SimFlags;
 pub(crate) use study::{Study, StudyFlags};
 
 use clap::{Args, Parser, Subcommand};
-use std::path::PathBuf;
+use std::{net::SocketAddr, path::PathBuf};
 
 /// Agreement protocols: run, measure and inspect them, and inject faults.
 #[derive(Parser, Debug)]
@@ -35,11 +35,17 @@ pub(crate) enum Command {
     Report(ReportFlags),
     Compare(CompareFlags),
     Peers(PeersFlags),
-    /// Generates the load of one site; started by `cluster --hosts`
+    /// Generates a part of the load; started by `cluster --hosts`
     #[command(hide = true)]
     Load {
         /// The directory with the clients' certificate
         directory: PathBuf,
+    },
+    /// Prints the longest round trip to these nodes in microseconds; started by `cluster --hosts`
+    #[command(hide = true)]
+    RoundTrip {
+        /// Their addresses
+        addresses: Vec<SocketAddr>,
     },
 }
 

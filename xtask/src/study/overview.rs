@@ -58,12 +58,14 @@ fn plan(
         command.arguments.extend(host_arguments(flags.hosts.as_deref(), &flags.ssh));
         Batch::new(&[command], hosts, seed, catalogue)
     };
-    let contended = format!("--warmup 0.25 --timeout {}s", CONTENTION_TIMEOUT_MS as f64 / 1e3);
+    // The same window for the hot key and its baseline, so that the start of the nodes cancels out.
+    let timeout_s = CONTENTION_TIMEOUT_MS as f64 / 1e3;
+    let contended = format!("--warmup 0.4 --duration 1.2 --timeout {timeout_s}s");
     Ok([
         batch(&THROUGHPUT, "--clients 1024 --warmup 0.5 --duration 1.5")?,
         batch(&LATENCY, "--warmup 0.25 --duration 0.5")?,
-        batch(&CONTENTION, &format!("--proposers 8 --duration 1.5 {contended}"))?,
-        batch(&CONFLICTS, &format!("--conflicts 0 --duration 0.75 {contended}"))?,
+        batch(&CONTENTION, &format!("--proposers 8 {contended}"))?,
+        batch(&CONFLICTS, &format!("--conflicts 0 {contended}"))?,
     ])
 }
 

@@ -111,7 +111,9 @@ fn machines_for_clients_share_one_load() {
     // The seed decides the schedule, whoever sends it.
     assert_eq!(shared["operations"], cluster_runs(load, &directory)[0]["operations"]);
     assert_eq!(shared["hosts"]["machines"].as_array().map(Vec::len), Some(3), "{shared}");
-    assert!(shared["hosts"]["client_round_trip_us"].is_u64(), "{shared}");
+    for round_trip in ["node_round_trip_us", "client_round_trip_us"] {
+        assert!(shared["hosts"][round_trip].is_u64(), "{shared}");
+    }
     let commands = fs::read_to_string(directory.path().join("commands")).expect("ssh was used");
     let users_of = |word: &str| {
         let lines = commands.lines().filter(|line| line.contains(word));

@@ -32,9 +32,10 @@ use shell::Shell;
 use ssh::Ssh;
 use std::{
     fmt, fs,
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     path::Path,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    time::Duration,
 };
 
 /// The placement in reports when nodes and clients share one machine.
@@ -319,6 +320,14 @@ impl Host {
         &self.machine
     }
 
+    /// The longest round trip from there to these nodes; `None` if one does not respond.
+    pub(crate) async fn longest_round_trip(&self, addresses: &[SocketAddr]) -> Option<Duration> {
+        let words: Vec<_> = addresses.iter().map(|address| format!("'{address}'")).collect();
+        let script = format!("{} round-trip {}", self.program, words.join(" "));
+        let output = self.shell.run_script(&script).await.ok()?;
+        output.trim().parse().ok().map(Duration::from_micros)
+    }
+
     /// The CPU time of the whole machine; `None` if it does not report that.
     pub(crate) async fn cpu_ticks(&self) -> Option<CpuTicks> {
         CpuTicks::parse(&self.shell.run_script("head -n 1 /proc/stat").await.ok()?)
@@ -453,7 +462,6 @@ fn cleanup_script(directory: &str, pid_files: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     #[test]
     fn local_only_faults_are_rejected_for_remote_hosts() {

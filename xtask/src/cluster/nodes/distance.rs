@@ -148,8 +148,6 @@ impl Nodes {
                 "not every node reports its round-trip times; timeouts assume {} ms",
                 max_rtt.as_millis().max(1)
             );
-        } else {
-            self.max_peer_rtt = measurements.iter().map(|node| node.peer_rtt).max();
         }
         self.slack = self.slack.max(link::slack(max_rtt));
     }

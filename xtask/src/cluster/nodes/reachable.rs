@@ -4,7 +4,7 @@
 use super::Nodes;
 use anyhow::{Context as _, bail};
 use consensus_core::NodeId;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -25,6 +25,22 @@ const TIMED_PROBE_COUNT: usize = 3;
 const TIMED_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Nodes {
+    /// The longest round trip between the machines of two nodes, without emulated delay. `None` if a
+    /// machine cannot measure it. The nodes' own estimates are no substitute: so soon after their start,
+    /// those mostly contain the CPU time of the handshakes.
+    pub(super) async fn probe_peer_round_trips(&self) -> Option<Duration> {
+        // One node stands for each machine, and two for a single machine.
+        let probed_count = self.hosts.for_nodes().count().max(2);
+        let probed: Vec<_> = self.addresses.iter().take(probed_count).collect();
+        let longest_from = async |index: usize| {
+            let later_addresses: Vec<_> =
+                probed[index + 1..].iter().map(|(_, address)| **address).collect();
+            self.hosts.host_of(*probed[index].0)?.longest_round_trip(&later_addresses).await
+        };
+        let round_trips = join_all((0..probed.len() - 1).map(longest_from)).await;
+        round_trips.into_iter().try_fold(Duration::ZERO, |longest, next| Some(longest.max(next?)))
+    }
+
     /// Waits until every remote node has responded to a datagram.
     ///
     /// # Errors
@@ -62,6 +78,19 @@ impl Nodes {
         }
         Ok(())
     }
+}
+
+/// The hidden command `round-trip`.
+///
+/// # Errors
+/// If a node does not respond.
+pub(crate) fn print_round_trip(addresses: &[SocketAddr]) -> anyhow::Result<u8> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let round_trips = runtime.block_on(try_join_all(addresses.iter().copied().map(round_trip)))?;
+    let round_trips: Option<Vec<_>> = round_trips.into_iter().collect();
+    let longest = round_trips.context("a node does not respond to UDP")?.into_iter().max();
+    crate::output::showln!("{}", longest.unwrap_or_default().as_micros());
+    Ok(crate::exit_status::DONE)
 }
 
 /// The round trip from this machine to the QUIC endpoint at `address`; `None` if it does not respond.
