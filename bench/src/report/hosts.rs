@@ -152,6 +152,7 @@ mod tests {
         };
         let mut run = Run {
             algorithm: "raft".into(),
+            seconds: 1.0,
             throughput_ops: 1_000.0,
             hosts: Some(hosts),
             ..Run::default()

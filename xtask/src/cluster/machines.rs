@@ -76,7 +76,9 @@ impl HostObservations {
     /// Adds the figures and their warnings to a run.
     pub(super) fn add_to(self, run: &mut Run) {
         let to_micros = |time: Duration| time.as_micros() as u64;
-        let remote_round_trip = self.summaries.iter().map(|summary| summary.round_trip).max();
+        // The clients of a site share a machine with their node, so their probes time only its load.
+        let distant_summaries = self.summaries.iter().filter(|_| run.sites.is_empty());
+        let remote_round_trip = distant_summaries.map(|summary| summary.round_trip).max();
         let mut hosts = HostFigures::default();
         hosts.node_round_trip_us = self.node_round_trip.filter(|_| run.nodes > 1).map(to_micros);
         hosts.client_round_trip_us = self.local_round_trip.or(remote_round_trip).map(to_micros);

@@ -10,7 +10,7 @@ pub struct HostFigures {
     /// emulated delay. None with one node, or if a node did not report it.
     pub node_round_trip_us: Option<u64>,
     /// The longest round trip from a machine with clients to the node that they call first, before the
-    /// load, in microseconds. None if it is unknown.
+    /// load, in microseconds. None if it is unknown, or if the clients ran beside their nodes.
     pub client_round_trip_us: Option<u64>,
     /// Every machine with nodes or clients.
     pub machines: Vec<MachineUsage>,

@@ -20,7 +20,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between probes, which may be lost.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of timed probes. The fastest counts, to filter out CPU delays.
-const TIMED_PROBE_COUNT: usize = 3;
+const TIMED_PROBE_COUNT: usize = 5;
 /// A timed probe counts as lost after this long.
 const TIMED_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
