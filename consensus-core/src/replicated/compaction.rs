@@ -18,6 +18,7 @@ use super::{
     host::{Host, LogAlgorithm},
     log::{Log, RecordBoundary},
     room::Rewrite,
+    run::Role,
 };
 use crate::{Algorithm, Effects, Epoch, Index, Input, Lsn, Time, log::growth};
 
@@ -33,15 +34,27 @@ pub(super) struct SnapshotPoint {
 }
 
 impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
-    /// Records the last applied entry as a [`SnapshotPoint`].
-    pub(super) fn record_snapshot_point(&mut self) {
+    /// Records the entry that was last applied to the log as a [`SnapshotPoint`].
+    pub(super) fn record_snapshot_point(&mut self, index: Index, epoch: Epoch) {
         if let Some(boundary) = self.log.record_boundary() {
+            let bytes_since_snapshot = self.bytes_since_snapshot;
             self.snapshot_points.push_back(SnapshotPoint {
-                index: self.applied_index,
-                epoch: self.applied_epoch,
+                index,
+                epoch,
                 boundary,
-                bytes_since_snapshot: self.bytes_since_snapshot,
+                bytes_since_snapshot,
             });
+        }
+    }
+
+    /// Proposes an entry without effect ahead of a checkpoint of `bytes`. A replica whose full snapshot
+    /// is at the newest entry would otherwise have no later one for the trailing snapshot, and would
+    /// keep the state twice.
+    pub(crate) fn precede_checkpoint(&mut self, bytes: usize) {
+        if let Role::Hosting(hosted) = &self.role
+            && bytes > NEGLIGIBLE_BYTES
+        {
+            self.submit_group_requests(alloc::vec![hosted.release_request(Lsn::ZERO)]);
         }
     }
 

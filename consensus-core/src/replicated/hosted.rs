@@ -343,7 +343,7 @@ impl<P: Algorithm> HostedNode<P> {
         });
     }
 
-    fn release_request(&self, before_lsn: Lsn) -> GroupRequest {
+    pub(super) fn release_request(&self, before_lsn: Lsn) -> GroupRequest {
         let incarnation = self.incarnation;
         let mut encoded_command = Vec::new();
         Command::Release { run: incarnation, before: before_lsn }.encode(&mut encoded_command);

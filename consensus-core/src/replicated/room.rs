@@ -23,10 +23,13 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         remaining_bytes.is_some()
     }
 
+    pub(crate) fn is_rewriting(&self) -> bool {
+        self.rewrite != Rewrite::Idle
+    }
+
     /// Whether a rewrite would release all records. A snapshot covers only applied entries.
     pub(crate) fn can_rewrite(&self) -> bool {
-        self.rewrite == Rewrite::Idle
-            && self.pending_snapshots.is_empty()
+        self.pending_snapshots.is_empty()
             && self.replica().view().is_some_and(|view| view.last <= self.applied_index)
     }
 

@@ -205,10 +205,10 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             "state machine safety: {entries:?} is delivered after {}",
             self.applied_index
         );
-        self.record_snapshot_point();
+        self.record_snapshot_point(self.applied_index, self.applied_epoch);
         let mut released_through = None;
         if entries.kind() == EntryKind::Command {
-            for command in entries.shared_payloads() {
+            for (command, index) in entries.shared_payloads().zip(entries.first().0..) {
                 let position_before = self.log.current_position();
                 match self.log.apply(command) {
                     ApplyOutcome::IncarnationStarted(host_claim) => {
@@ -219,7 +219,9 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                     ApplyOutcome::NoEffect if self.log.current_position() != position_before => {
                         self.detach_part()
                     }
-                    ApplyOutcome::NoEffect => {}
+                    ApplyOutcome::NoEffect => {
+                        self.record_snapshot_point(Index(index), entries.epoch())
+                    }
                 }
             }
         }
@@ -318,7 +320,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         }
     }
 
-    fn submit_group_requests(&mut self, requests: Vec<GroupRequest>) {
+    pub(super) fn submit_group_requests(&mut self, requests: Vec<GroupRequest>) {
         for request in requests {
             match request {
                 GroupRequest::Write(commands) => self.propose(commands),

@@ -88,6 +88,8 @@ pub(super) struct SpaceGuard {
     has_requested_snapshot: bool,
     /// The last value of [`Balance::retry_count`].
     retry_count: u64,
+    /// [`LogUsage::allocated`] at that retry, on a machine with shards.
+    allocated_at_retry: Option<u64>,
 }
 
 impl SpaceGuard {
@@ -314,7 +316,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             }
             Some(Compaction::Checkpoint { state_bytes, obsolete_bytes }) => {
                 let sizes = (state_bytes, obsolete_bytes, live_bytes(&self.protocol));
-                self.make_room_for_shards(sizes, log_usage, balance, is_retry)
+                self.make_room_for_shards(now, sizes, log_usage, balance, is_retry)
             }
         };
         let space_guard = &mut self.housekeeping.space;
@@ -338,18 +340,32 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     /// whether to write checkpoints instead. `sizes` are as in [`SpaceGuard::is_checkpoint_due`].
     fn make_room_for_shards(
         &mut self,
+        now: Time,
         sizes: (u64, u64, u64),
         log_usage: LogUsage,
         balance: Balance,
         is_retry: bool,
     ) -> bool {
-        let (.., live_bytes) = sizes;
+        let (_, obsolete_bytes, live_bytes) = sizes;
         if let Some(snapshot_reports) = &self.snapshot_reports {
             snapshot_reports.set_lacks_headroom(balance.is_paused);
         }
         let disk = &self.record_writer.disk;
         let space_guard = &mut self.housekeeping.space;
-        let is_checkpoint_due = space_guard.is_checkpoint_due(sizes, log_usage, balance, is_retry);
+        let mut is_checkpoint_due =
+            space_guard.is_checkpoint_due(sizes, log_usage, balance, is_retry);
+        // A checkpoint takes room on every machine. One that frees little waits for the next retry, by
+        // which the others have made that room.
+        if is_retry {
+            let is_log_unchanged = space_guard.allocated_at_retry.replace(log_usage.allocated)
+                == Some(log_usage.allocated);
+            is_checkpoint_due &= is_log_unchanged || obsolete_bytes >= log_usage.segment_bytes;
+        }
+        // One machine's checkpoints and another's rewrite follow from each other, a retry apart.
+        let grown_bytes = |allocated_bytes| log_usage.allocated.saturating_sub(allocated_bytes);
+        if space_guard.allocated_at_retry.map(grown_bytes) > Some(log_usage.segment_bytes) {
+            self.record_writer.reports.budget().retry_soon();
+        }
         let room_bytes = balance.free_bytes.saturating_sub(
             disk.backlog() as u64
                 + space_guard.pending_checkpoint_bytes(log_usage, is_retry)
@@ -357,7 +373,10 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         );
         let rewrites = &mut space_guard.replica_rewrites;
         rewrites.observe(log_usage, live_bytes, is_retry);
-        let is_stalled = is_retry && !is_checkpoint_due;
+        if is_retry && !is_checkpoint_due {
+            rewrites.on_retry(now, log_usage);
+        }
+        let is_stalled = rewrites.take_stall(now, log_usage) && balance.is_paused;
         if is_stalled && rewrites.is_worthwhile(log_usage, live_bytes) {
             rewrites.on_start(log_usage, live_bytes, self.effects.last().next());
         }

@@ -7,6 +7,7 @@ use super::{
 use crate::{
     Boot, Early, Effects, Index, Input, Lsn, NodeId, Protocol, RecoverError, Time,
     admission::OwnDisk,
+    contract::atomic_commit,
     replicated::{
         self, LogAlgorithm,
         host::Host,
@@ -253,7 +254,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
     }
 
     /// The log is deleted only from its start, so the replicas are rewritten in the order in which
-    /// they pin it. Each copy then frees room for the next.
+    /// they pin it. Each copy then frees room for the next. They are written one at a time, because
+    /// copies that shared a segment could only be freed together.
     fn grant_disk_room(&mut self, room_bytes: u64, rewrite_before: Option<Lsn>) -> bool {
         let hosts = self.shards.values();
         let unwritten_bytes = hosts.map(|host| host.protocol.unwritten_snapshot_bytes()).sum();
@@ -261,21 +263,24 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
         let Some(before_lsn) = rewrite_before else {
             return false;
         };
-        let mut hosts: Vec<_> = self.shards.values_mut().collect();
-        hosts.retain(|host| host.released_before.max(host.protocol.rewritten_before) < before_lsn);
-        hosts.sort_by_key(|host| host.released_before);
-        let mut needed_bytes = 0;
-        let fits = |host: &&mut NestedProtocol<Host<G, C>>| {
-            needed_bytes += host.protocol.snapshot_bytes() as u64;
-            host.protocol.can_rewrite()
-                && needed_bytes + needed_bytes / REWRITE_PADDING_DIVISOR <= self.disk_room_bytes
-        };
-        let mut has_begun = false;
-        for host in hosts.into_iter().take_while(fits) {
-            host.protocol.begin_rewrite(before_lsn);
-            has_begun = true;
+        if self.shards.values().any(|host| host.protocol.is_rewriting()) {
+            return false;
         }
-        has_begun
+        let pins_log = |host: &&mut NestedProtocol<Host<G, C>>| {
+            host.released_before.max(host.protocol.rewritten_before) < before_lsn
+        };
+        let oldest =
+            self.shards.values_mut().filter(pins_log).min_by_key(|host| host.released_before);
+        let Some(NestedProtocol { protocol: host, .. }) = oldest else {
+            return false;
+        };
+        let bytes = host.snapshot_bytes() as u64;
+        let begins_rewrite =
+            host.can_rewrite() && bytes + bytes / REWRITE_PADDING_DIVISOR <= self.disk_room_bytes;
+        if begins_rewrite {
+            host.begin_rewrite(before_lsn);
+        }
+        begins_rewrite
     }
 
     fn status(&self) -> Self::Status {
@@ -449,6 +454,9 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 if let Some(host) = self.shards.get_mut(&shard)
                     && host.protocol.hosted_incarnation() == Some(incarnation)
                 {
+                    if let atomic_commit::Request::Checkpoint { state } = &request {
+                        host.protocol.precede_checkpoint(state.len());
+                    }
                     host.protocol.step_hosted(now, Input::Request(request));
                 }
             }

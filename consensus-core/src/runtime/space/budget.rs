@@ -268,6 +268,13 @@ impl SpaceBudget {
         is_oversized
     }
 
+    /// Ends the back-off between the retries of a pause.
+    pub(super) fn retry_soon(&self) {
+        if let Some(pause) = &mut lock(&self.state).pause {
+            pause.retry_delay = RETRY_DELAY_MIN;
+        }
+    }
+
     pub(super) fn has_oversized_call(&self) -> bool {
         lock(&self.state).oversized_call.is_some()
     }

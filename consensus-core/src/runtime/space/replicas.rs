@@ -10,16 +10,23 @@
 //! followers that lag a little would need whole snapshots.
 
 use super::IDLE_SEGMENTS_MAX;
-use crate::{Lsn, storage::LogUsage};
+use crate::{Lsn, Time, storage::LogUsage};
+use core::time::Duration;
 
 /// A complete rewrite may leave this many of the older segments.
 const REMAINING_SEGMENTS_MAX: u64 = 2;
+
+/// At a retry, the replicas release the entries that they keep for lagging followers. A rewrite waits
+/// this long for the effect, or it would spend its room on replicas that pin nothing.
+const RELEASE_WAIT: Duration = Duration::from_millis(100);
 
 /// Schedules the rewrites of one machine. The *excess* is the part of the log without live records.
 #[derive(Debug, Default)]
 pub(super) struct ReplicaRewrites {
     /// The smallest excess since the last rewrite began: padding, which a rewrite would not free.
     padding_bytes: u64,
+    /// The end of the wait after a retry, and [`LogUsage::deleted`] at its start.
+    release_wait: Option<(Time, u64)>,
     /// The log when the last rewrite began.
     usage_at_start: Option<LogUsage>,
     /// The first record after that log.
@@ -29,6 +36,16 @@ pub(super) struct ReplicaRewrites {
 }
 
 impl ReplicaRewrites {
+    pub(super) fn on_retry(&mut self, now: Time, log_usage: LogUsage) {
+        self.release_wait = Some((now + RELEASE_WAIT, log_usage.deleted));
+    }
+
+    /// Whether the last retry has turned out to free nothing. True once per retry.
+    pub(super) fn take_stall(&mut self, now: Time, log_usage: LogUsage) -> bool {
+        let ended_wait = self.release_wait.take_if(|(ends_at, _)| *ends_at <= now);
+        ended_wait.is_some_and(|(_, deleted_bytes)| deleted_bytes == log_usage.deleted)
+    }
+
     /// Whether a rewrite of records of `live_bytes` would free space. After one that has freed
     /// nothing, another would only fill the disk.
     pub(super) fn is_worthwhile(&self, log_usage: LogUsage, live_bytes: u64) -> bool {
@@ -57,6 +74,19 @@ impl ReplicaRewrites {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_machine_is_stalled_only_if_its_retry_frees_nothing() {
+        let usage = |deleted| LogUsage { segment_bytes: 10, allocated: 600, deleted, unused: 0 };
+        for (deleted_bytes, is_stalled) in [(0, true), (10, false)] {
+            let mut rewrites = ReplicaRewrites::default();
+            rewrites.on_retry(Time::ZERO, usage(0));
+            assert!(!rewrites.take_stall(Time::ZERO, usage(0)));
+            let later = Time::ZERO + RELEASE_WAIT;
+            assert_eq!(rewrites.take_stall(later, usage(deleted_bytes)), is_stalled);
+            assert!(!rewrites.take_stall(later, usage(deleted_bytes)));
+        }
+    }
 
     #[test]
     fn a_log_that_stays_long_is_rewritten_only_once() {

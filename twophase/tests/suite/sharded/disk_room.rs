@@ -28,12 +28,13 @@ fn log_bytes(cluster: &Cluster<Shards>, machine: u16) -> usize {
     cluster[machine].disk.values().map(|record| encode(record).len()).sum()
 }
 
-/// Grants the room, and ends the batch. Returns whether a rewrite has begun.
+/// Grants the room until no more replicas are rewritten. Returns whether any was.
 fn grant(cluster: &mut Cluster<Shards>, machine: u16, room_bytes: usize, is_due: bool) -> bool {
     let before_lsn = is_due.then(|| cluster.node(machine).last().next());
-    grant_before(cluster, machine, room_bytes, before_lsn)
+    (0..).take_while(|_| grant_before(cluster, machine, room_bytes, before_lsn)).count() > 0
 }
 
+/// Grants the room, and ends the batch. Returns whether a rewrite has begun.
 fn grant_before(
     cluster: &mut Cluster<Shards>,
     machine: u16,
@@ -96,9 +97,22 @@ fn a_machine_with_room_for_one_replica_rewrites_all_in_steps() {
         step_count += 1;
         free_bytes = volume_bytes - log_bytes(&cluster, 1);
     }
-    assert_eq!(step_count, 2);
+    assert_eq!(step_count, 3);
     assert!(cluster[1].disk.keys().next() > Some(&last_lsn));
     assert!(log_bytes(&cluster, 1) < STATE_BYTES + 10_000);
+}
+
+#[test]
+fn a_checkpoint_directly_after_a_rewrite_frees_the_copy() {
+    let mut cluster = cluster_with_pinned_logs(|_| {});
+    assert!(grant(&mut cluster, 1, STATE_BYTES, true));
+    let last_lsn = cluster.node(1).last();
+    (1..=3).for_each(|shard| write_checkpoint(&mut cluster, shard));
+    // Without room, only what is obsolete can be released.
+    grant(&mut cluster, 1, 0, false);
+    cluster.input(1, Input::Reclaim(last_lsn.next()));
+    cluster.run(Duration::from_millis(300));
+    assert!(log_bytes(&cluster, 1) < STATE_BYTES + SHARD_BYTES / 2);
 }
 
 #[test]
