@@ -58,10 +58,6 @@ impl Files<'_> {
         retry_interrupted(|| self.0.read(path, limit))
     }
 
-    pub(super) fn read_written(self, path: &Path, limit: u64) -> io::Result<(Vec<u8>, usize)> {
-        retry_interrupted(|| self.0.read_written(path, limit))
-    }
-
     pub(super) fn read_part(
         self,
         path: &Path,

@@ -11,11 +11,14 @@ use super::{
         FILE_BYTES_MAX, IDENTITY_FILE, IDENTITY_TEMP_FILE, LOCK_FILE, RESERVE_FILE,
         SEGMENT_TEMP_FILE, SegmentHeader, StoredIdentity, VERSION, segment_name,
     },
-    recover::{NewestSegment, RecoveredLog, TornTail, list_files, read_identity, recover_selected},
+    recover::{
+        NewestSegment, RecoveredLog, TornTail, list_files, read_identity, recover_selected,
+        zero_tail_len,
+    },
     segment::{LogDir, RESERVE_SLACK_BYTES, WriteFailure, classify_error},
     writer::{State, Writer},
 };
-use crate::file_system::{FileSystem, LogFile, len_without_trailing_zeros, write_all};
+use crate::file_system::{FileSystem, LogFile, write_all};
 use crate::storage::replace::Step;
 use crate::{
     Boot, DiskId, GroupId, Lsn, platform,
@@ -295,12 +298,7 @@ fn recover_reserve(
     if !file_names.iter().any(|name| name == RESERVE_FILE) {
         return Ok(false);
     }
-    let is_intact = match files.read_written(&path, FILE_BYTES_MAX) {
-        Ok((bytes, written_len)) => {
-            !bytes.is_empty() && len_without_trailing_zeros(&bytes[..written_len]) == 0
-        }
-        Err(_) => false,
-    };
+    let is_intact = matches!(zero_tail_len(files, &path, 0), Ok(Some(1..)));
     if is_intact {
         // A full XFS rejects this even if the space is already allocated.
         let _ = files.open(&path).and_then(|file| file.allocate(reserve_bytes));

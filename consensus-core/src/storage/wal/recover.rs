@@ -12,7 +12,7 @@ use super::{
     ledger::Ledger,
     scan::{Part, Scan, WriteGroup},
 };
-use crate::{DiskId, GroupId, Lsn, storage::files::Files};
+use crate::{DiskId, GroupId, Lsn, file_system::len_without_trailing_zeros, storage::files::Files};
 use std::{
     borrow::ToOwned,
     format, io,
@@ -348,7 +348,13 @@ impl<'a> Validator<'a> {
                 Ok(header) if header.length > part.bytes_from(scan.end).len() as u64 => {
                     header.length
                 }
-                // Either the log ends here, or it has a flaw. Only the whole rest can tell.
+                _ if zero_tail_len(self.files, file, scan.end)
+                    .map_err(io_error("read", file))?
+                    .is_some() =>
+                {
+                    return Ok(());
+                }
+                // Only the whole rest can tell a torn tail from damage.
                 _ => FILE_BYTES_MAX,
             };
             if self.log.records.wants_records() {
@@ -579,6 +585,23 @@ fn flaw_to_error(file: &Path, offset: u64, flaw: Flaw) -> OpenError {
         }
         Flaw::Version(version) => {
             OpenError::Version { file: file.to_owned(), found: version, known: VERSION }
+        }
+    }
+}
+
+/// The length of `file` from `start` on, if it has only zeros there. A copy of a log has no holes, so
+/// those too are read in parts.
+pub(super) fn zero_tail_len(files: Files<'_>, file: &Path, start: u64) -> io::Result<Option<u64>> {
+    let mut offset = start;
+    loop {
+        let (bytes, written_len, file_length) =
+            files.read_part(file, offset..offset + PART_BYTES, FILE_BYTES_MAX)?;
+        if len_without_trailing_zeros(&bytes[..written_len]) > 0 {
+            return Ok(None);
+        }
+        offset += bytes.len() as u64;
+        if offset >= file_length {
+            return Ok(Some(offset - start));
         }
     }
 }

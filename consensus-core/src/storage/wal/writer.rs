@@ -507,12 +507,14 @@ impl Writer {
             return Err(failure);
         }
         // A large record that did not fit leaves space that would be lost until the segment is deleted.
-        // Recovery ignores it, so the truncation need not be durable, or succeed.
+        // Recovery ignores it, so the truncation need not be durable.
         let unused_bytes = self.segment.length.saturating_sub(self.segment.end);
-        if (self.segment.length / 16..segment.length).contains(&unused_bytes)
-            && self.segment.file.set_len(self.segment.end).is_ok()
-        {
-            self.ledger.truncate_newest(self.segment.end);
+        if (self.segment.length / 16..segment.length).contains(&unused_bytes) {
+            let result = self.segment.file.set_len(self.segment.end);
+            let result = result.map_err(classify_error("truncate", &self.segment.path));
+            if tolerate_full_disk(result).map_err(WriteFailure::Broken)? {
+                self.ledger.truncate_newest(self.segment.end);
+            }
         }
         self.ledger.add_segment(segment.number, segment.length);
         self.segment = segment;
