@@ -13,7 +13,7 @@
 //! retries add to the load. While conflicts are frequent, the window allows a shorter queue.
 
 use crate::Time;
-use alloc::sync::Arc;
+use alloc::{collections::VecDeque, sync::Arc};
 use core::{
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
     time::Duration,
@@ -136,6 +136,11 @@ pub(super) struct Window {
     timeout: Duration,
     /// The service's total of conflicts at the start of the round.
     conflict_count: u64,
+    has_conflicts: bool,
+    /// The prompt calls while others are slow and conflict. They were probably aborted at once, and
+    /// their messages are still in the queue, until a call that is as new completes.
+    aborted_calls: VecDeque<Charge>,
+    aborted_cost: u64,
     round: Round,
     drain: Option<Drain>,
     /// When a call was last admitted or ended.
@@ -162,6 +167,9 @@ impl Window {
             has_seen_queue: false,
             timeout: Duration::ZERO,
             conflict_count: 0,
+            has_conflicts: false,
+            aborted_calls: VecDeque::new(),
+            aborted_cost: 0,
             round: Round::default(),
             drain: None,
             last_progress_at: Time::ZERO,
@@ -172,9 +180,10 @@ impl Window {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.open_cost < self.limit || self.may_exceed_limit || {
+        let cost = self.open_cost + self.aborted_cost;
+        cost < self.limit || self.may_exceed_limit || {
             let (cost_min, count_min) = self.minimum();
-            self.open_cost < cost_min || self.open_count < count_min
+            cost < cost_min || self.open_count + self.aborted_calls.len() < count_min
         }
     }
 
@@ -260,9 +269,16 @@ impl Window {
         self.open_count -= 1;
         if self.is_empty() {
             self.busy_windows.0.fetch_sub(1, Relaxed);
+            self.forget_aborted(now);
         }
         self.last_progress_at = now;
         self.stall_count = 0;
+    }
+
+    fn forget_aborted(&mut self, until: Time) {
+        while let Some(charge) = self.aborted_calls.pop_front_if(|call| call.admitted_at <= until) {
+            self.aborted_cost -= charge.cost;
+        }
     }
 
     pub(super) fn complete(&mut self, now: Time, charge: Charge) {
@@ -271,10 +287,16 @@ impl Window {
             // The calls that this one has overtaken are not in a queue.
             self.limit = self.limit.max(self.open_cost + charge.cost);
         }
+        let latency = now.since(charge.admitted_at);
+        if latency >= PROMPT_LATENCY {
+            self.forget_aborted(charge.admitted_at);
+        } else if self.has_conflicts && !self.latency.is_zero() && !self.is_empty() {
+            self.aborted_calls.push_back(charge);
+            self.aborted_cost += charge.cost;
+        }
         let round = &mut self.round;
         round.completed_cost += charge.cost;
         round.completed_count += 1;
-        let latency = now.since(charge.admitted_at);
         let has_met_no_queue = if latency < PROMPT_LATENCY {
             self.latency.is_zero() && round.slow_count == 0 && round.drained_count == 0
         } else if self.drain.is_some_and(|drain| charge.admitted_at < drain.started_at) {
@@ -326,6 +348,10 @@ impl Window {
         let new_conflicts = conflict_count
             .saturating_sub(core::mem::replace(&mut self.conflict_count, conflict_count));
         let has_conflicts = new_conflicts > round.completed_count / RESULTS_PER_CONFLICT;
+        self.has_conflicts = has_conflicts;
+        // The open calls may be stuck.
+        let oldest_start = Time::ZERO + now.since(Time::ZERO + self.latency_max());
+        self.forget_aborted(oldest_start.min(round.started_at));
         let allowance = if has_conflicts { PROMPT_LATENCY } else { LATENCY_ALLOWED_MIN };
         // Little's law: the open cost that gives a latency at the measured rate.
         let rate = round.completed_cost as f64 / now.since(round.started_at).as_secs_f64();
@@ -360,8 +386,9 @@ impl Window {
             if round.was_full {
                 // Slightly too much, so that a drain follows and corrects a base that is too high.
                 self.grow_by(cost_for(allowed_latency - self.latency + allowed_latency / 8));
-            } else {
-                // Keep room for the present load, in case the path stalls or becomes slower.
+            } else if !has_conflicts {
+                // Keep room for the present load, in case the path stalls or becomes slower. Aborts
+                // would overstate that load.
                 let reserve = (self.timeout / 2).min(RESERVE_MAX);
                 self.limit = self.limit.max(cost_for(self.latency + reserve));
             }

@@ -268,9 +268,7 @@ fn survives_overload<A: Runnable>(options: fn(u16) -> A::Options, has_groups: bo
             overload(&world, Arc::new(load), &groups, &changes).await
         });
         println!("seed {seed}: {result:?}");
-        // Published in `simulator.md`. It must keep failing, so that a fix removes it from there.
-        let is_known_failure = A::NAME == "paxos" && seed == 1;
-        failure_count += u32::from(result.is_err() != is_known_failure);
+        failure_count += u32::from(result.is_err());
     }
     assert_eq!(failure_count, 0);
 }
