@@ -89,6 +89,8 @@ fn a_machine_rewrites_its_replicas_only_if_they_fit() {
 #[test]
 fn a_machine_with_room_for_one_replica_rewrites_all_in_steps() {
     let mut cluster = cluster_with_pinned_logs(|_| {});
+    // Each replica then pins the log from its own copy on.
+    assert!(grant(&mut cluster, 1, STATE_BYTES, true));
     let (last_lsn, room_bytes) = (cluster.node(1).last(), SHARD_BYTES * 4 / 3);
     let mut step_count = 0;
     let mut free_bytes = room_bytes;

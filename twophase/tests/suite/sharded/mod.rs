@@ -285,7 +285,7 @@ mod planted {
 fn many_live_records_do_not_keep_a_shard_busy_with_reclaiming() {
     let adjust_options = |options: &mut ShardOptions| options.shards = 4;
     let workload = Box::new(ListAppend::default());
-    let settings = Settings { operations: 220, ..Settings::default() };
-    let outcome = run_with::<Shards>(3_002_055, &settings, &adjust_options, Some(workload));
+    let outcome =
+        run_with::<Shards>(3_002_055, &Settings::default(), &adjust_options, Some(workload));
     assert_eq!(outcome.violation, None);
 }
