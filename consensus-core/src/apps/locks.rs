@@ -75,14 +75,26 @@ impl Locks {
         &mut self,
         transaction: Transaction,
         age: u64,
-        mut accounts: Vec<u64>,
+        accounts: Vec<u64>,
+        verdicts: &mut Vec<Verdict>,
+    ) {
+        self.acquire_listed(transaction, age, accounts.into(), verdicts);
+    }
+
+    pub(crate) fn acquire_listed(
+        &mut self,
+        transaction: Transaction,
+        age: u64,
+        mut accounts: ShortList<u64>,
         verdicts: &mut Vec<Verdict>,
     ) {
         if self.requests.contains_key(&transaction) {
             return;
         }
-        accounts.sort_unstable();
-        accounts.dedup();
+        if let ShortList::Other(accounts) = &mut accounts {
+            accounts.sort_unstable();
+            accounts.dedup();
+        }
         let age = (age, transaction);
         // Most transactions find all their locks free, and never enter the queue.
         let mut try_lock = |account: u64| {
@@ -90,8 +102,7 @@ impl Locks {
         };
         let held_count = accounts.iter().take_while(|account| try_lock(**account)).count();
         let is_granted = held_count == accounts.len();
-        self.requests
-            .insert(transaction, LockRequest { age, accounts: accounts.into(), held_count });
+        self.requests.insert(transaction, LockRequest { age, accounts, held_count });
         if is_granted {
             return verdicts.push(Verdict::Granted(transaction));
         }

@@ -22,6 +22,9 @@ use super::{
 };
 use crate::{Algorithm, Effects, Epoch, Index, Input, Lsn, Time, log::growth};
 
+/// A replica is short of room if fewer checkpoints fit.
+const CHECKPOINTS_OF_ROOM_MIN: u64 = 3;
+
 /// An entry at which a trailing snapshot can be taken, once the records up to `boundary` are
 /// released.
 #[derive(Clone, Copy, Debug)]
@@ -77,6 +80,21 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         self.bytes_since_snapshot -= point.bytes_since_snapshot;
         let state = Log::<P::Record>::from(point.boundary).encode();
         self.take_snapshot(point.index, point.epoch, state, effects);
+        self.has_unreleased_entries = true;
+    }
+
+    /// On a follower that is short of room, releases the entries before a new trailing snapshot without
+    /// waiting for the disk to ask. The leader judges the next checkpoint by its own disk, so no follower
+    /// may free space later than it. Returns whether the group must be flushed again.
+    pub(super) fn release_if_short(&mut self, now: Time, effects: &mut Effects<Self>) -> bool {
+        let is_due = self.pending_snapshots.is_empty()
+            && core::mem::take(&mut self.has_unreleased_entries)
+            && self.leader != Some(self.config.node)
+            && self.disk_room_bytes < CHECKPOINTS_OF_ROOM_MIN * self.log.bytes() as u64;
+        if is_due {
+            self.step_group(now, Input::Reclaim(effects.last().next()), effects);
+        }
+        is_due
     }
 
     /// Takes a full snapshot if enough entries have accumulated, most of which it makes obsolete.

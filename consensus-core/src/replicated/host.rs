@@ -79,6 +79,8 @@ pub(crate) struct Host<G: LogAlgorithm, P: Algorithm> {
     pub(super) bytes_since_snapshot: usize,
     /// The applied entries since then at which a trailing snapshot can be taken, oldest first.
     pub(super) snapshot_points: VecDeque<SnapshotPoint>,
+    /// A trailing snapshot has been taken, and may have made entries unnecessary.
+    pub(super) has_unreleased_entries: bool,
     /// The LSN of the disk's last reclaim request.
     pub(super) last_reclaim_lsn: Lsn,
     /// Whether a reclaim request justifies writing a large snapshot.
@@ -200,7 +202,10 @@ impl<G: LogAlgorithm, P: Algorithm> Protocol for Host<G, P> {
                 self.last_batch_events.push(event);
             }
             self.end_hosted_batch(now, effects);
-            if self.group_requests.is_empty() && !self.continue_rewrite(now, effects) {
+            if self.group_requests.is_empty()
+                && !self.continue_rewrite(now, effects)
+                && !self.release_if_short(now, effects)
+            {
                 break;
             }
             for request in core::mem::take(&mut self.group_requests) {
@@ -260,6 +265,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             rewritten_bytes: 0,
             bytes_since_snapshot: 0,
             snapshot_points: VecDeque::new(),
+            has_unreleased_entries: false,
             last_reclaim_lsn: Lsn::ZERO,
             may_rewrite_snapshot: true,
             disk_room_bytes: u64::MAX,

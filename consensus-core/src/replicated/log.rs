@@ -148,7 +148,7 @@ impl<R: Wire> Log<R> {
         let first_index = self.records.partition_point(|(record_lsn, _)| *record_lsn <= lsn);
         self.records.range(first_index..).map(|(lsn, encoding)| {
             let record = R::decode(encoding.to_bytes());
-            (*lsn, record.expect("only valid records are kept"))
+            (*lsn, record.expect("a host writes only valid records"))
         })
     }
 
@@ -247,10 +247,9 @@ impl<R: Wire> Log<R> {
                 ApplyOutcome::IncarnationStarted((node, boot, attempt))
             }
             Ok(Command::Write { run: incarnation, previous: previous_lsn, lsn, record })
-                if incarnation == self.incarnation
-                    && previous_lsn == self.last_lsn
-                    && R::decode(record.clone()).is_ok() =>
+                if incarnation == self.incarnation && previous_lsn == self.last_lsn =>
             {
+                // Not validated, which would decode it on every replica: only a host writes records.
                 self.write(lsn, Encoding::Contiguous(record))
             }
             Ok(Command::Release { run: incarnation, before: before_lsn })
@@ -275,7 +274,6 @@ impl<R: Wire> Log<R> {
                     bytes,
                 }) if incarnation == self.incarnation && previous_lsn == self.last_lsn => {
                     match self.partial_record.add_part(offset, is_last, bytes) {
-                        // Not validated, which would take a copy: only a host writes parts.
                         Some(record) => self.write(lsn, Encoding::Sliced(record)),
                         None => ApplyOutcome::NoEffect,
                     }

@@ -208,6 +208,8 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         self.record_snapshot_point(self.applied_index, self.applied_epoch);
         let mut released_through = None;
         if entries.kind() == EntryKind::Command {
+            let has_long_command = entries.payload_bytes() >= SHARED_BYTES_MIN
+                && entries.iter().any(|command| command.len() >= SHARED_BYTES_MIN);
             for (command, index) in entries.shared_payloads().zip(entries.first().0..) {
                 let position_before = self.log.current_position();
                 match self.log.apply(command) {
@@ -215,7 +217,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                         self.on_incarnation_started(now, host_claim, entries.epoch(), effects)
                     }
                     ApplyOutcome::Released(lsn) => released_through = Some(lsn),
-                    ApplyOutcome::RecordWritten(lsn) => self.detach_record(lsn, entries),
+                    ApplyOutcome::RecordWritten(lsn) => self.detach_record(lsn, has_long_command),
                     ApplyOutcome::NoEffect if self.log.current_position() != position_before => {
                         self.detach_part()
                     }
@@ -234,12 +236,12 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         self.compact_if_due(effects);
     }
 
-    /// On the host, keeps the record that `entries` has just committed only once in memory.
-    fn detach_record(&mut self, lsn: Lsn, entries: &Run) {
+    /// On the host, keeps the record that has just been committed only once in memory.
+    fn detach_record(&mut self, lsn: Lsn, shares_run_with_long_one: bool) {
         if let Role::Hosting(hosted) = &mut self.role {
             let original_encoding = hosted.take_shared_encoding(lsn);
             // A short record would keep the long ones of its run alive.
-            if original_encoding.is_some() || entries.payload_bytes() >= SHARED_BYTES_MIN {
+            if original_encoding.is_some() || shares_run_with_long_one {
                 self.log.detach_last(original_encoding);
             }
         }

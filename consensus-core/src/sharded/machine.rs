@@ -407,7 +407,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
             replicated::Message::FromHosted { run: incarnation, message } if to != shard => {
                 let from = shard;
                 let message = Message::Node { from, run: incarnation, to, message };
-                self.route_to_shard(now, to, &message, send);
+                self.route_to_shard(now, to, message, send);
             }
             replicated::Message::FromHosted { .. } => {}
             message => send(to, Message::Replica { shard, message }),
@@ -475,7 +475,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
                 let incarnation = self.route(shard).0.incarnation;
                 let message = Message::Ask { shard, run: incarnation, id, body };
                 let send = &mut |to, message| effects.send_early(to, message, NO_RECORD);
-                self.route_to_shard(now, shard, &message, send);
+                self.route_to_shard(now, shard, message, send);
             }
             Request::Answer { to, shard, id, body } => {
                 let Some(incarnation) = self.hosted_incarnations.get(&shard).copied() else {

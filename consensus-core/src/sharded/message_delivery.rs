@@ -60,7 +60,7 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
         &mut self,
         now: Time,
         shard: NodeId,
-        message: &<Self as Protocol>::Message,
+        message: <Self as Protocol>::Message,
         send: &mut Sink<'_, Self>,
     ) {
         let (route, leader) = self.route(shard);
@@ -73,16 +73,25 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Sharded<G, C> {
             body: Bytes::new(),
         });
         let route = *route;
-        for machine in self.config.placement.machines_of(shard) {
-            for message in probe.iter().chain([message]) {
-                match route.delivery(now, self.round_trip, machine, leader) {
-                    Delivery::Direct => self.route_to_machine(now, machine, message.clone(), send),
-                    Delivery::Relayed => {
-                        send(machine, self.wrap_for_relay(now, None, message.clone()))
-                    }
-                    Delivery::Skipped => {}
-                }
+        let deliver = |machine, delivery, message, send: &mut Sink<'_, Self>| match delivery {
+            Delivery::Direct => self.route_to_machine(now, machine, message, send),
+            Delivery::Relayed => send(machine, self.wrap_for_relay(now, None, message)),
+            Delivery::Skipped => {}
+        };
+        let machines = self.config.placement.machines_of(shard);
+        let mut receivers = machines
+            .map(|machine| (machine, route.delivery(now, self.round_trip, machine, leader)))
+            .filter(|(_, delivery)| *delivery != Delivery::Skipped)
+            .peekable();
+        while let Some((machine, delivery)) = receivers.next() {
+            if let Some(probe) = &probe {
+                deliver(machine, delivery, probe.clone(), send);
             }
+            // Usually there is one receiver, and the message need not be copied.
+            if receivers.peek().is_none() {
+                return deliver(machine, delivery, message, send);
+            }
+            deliver(machine, delivery, message.clone(), send);
         }
     }
 

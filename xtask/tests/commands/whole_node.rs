@@ -54,6 +54,14 @@ fn shards_that_outgrow_their_volumes_keep_room() {
     }
 }
 
+/// Regression: followers released their log later than the leader, whose next checkpoint filled their disks.
+#[test]
+fn followers_free_space_as_early_as_their_leader() {
+    let flags = "--algorithm twophase --shards 1 --faults enospc --first-seed 45 --seeds 1";
+    let runs = passing_runs_with_operations(200, flags);
+    assert!(runs[0]["checks"]["room_for_compaction"].as_u64() > Some(0));
+}
+
 /// Regression: the padding of many checkpoints made an idle store write them again at every retry.
 #[test]
 fn many_shards_come_to_rest_on_a_full_disk() {

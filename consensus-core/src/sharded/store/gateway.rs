@@ -16,7 +16,9 @@ mod resend;
 use super::{
     Item, Limits, Operation, Outcome, Step,
     ask::{Generation, Reply, ShardRequest},
-    first_call_number, refusal, shard_of,
+    first_call_number, refusal,
+    resource::room_for_steps,
+    shard_of,
 };
 use crate::{
     Boot, ClientId, DiskId, NodeId, Sequence, Time, Wire as _,
@@ -24,7 +26,8 @@ use crate::{
     kv::encode,
     service::{Answer, Call, CallId, Refusal, exceeds_pending_bytes},
     sharded::Request,
-    sorted::SortedMap,
+    sorted::{SequenceMap, SortedMap},
+    util::short_list::ShortList,
 };
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -129,11 +132,11 @@ pub(super) struct Gateway {
     origin: u64,
     /// The most recently assigned call or request ID.
     last_id: u64,
-    pending_calls: BTreeMap<u64, PendingCall>,
+    pending_calls: SequenceMap<u64, PendingCall>,
     /// The total body size of the pending calls.
     pending_bytes: usize,
     /// Maps each request ID to its call.
-    call_numbers_by_request: BTreeMap<u64, u64>,
+    call_numbers_by_request: SequenceMap<u64, u64>,
     call_numbers: BTreeMap<CallId, u64>,
     deadlines: BTreeSet<(Time, u64)>,
     probes: SortedMap<NodeId, resend::Probes>,
@@ -190,9 +193,9 @@ impl Gateway {
             limits,
             origin: 0,
             last_id: first_call_number(boot),
-            pending_calls: BTreeMap::new(),
+            pending_calls: SequenceMap::new(),
             pending_bytes: 0,
-            call_numbers_by_request: BTreeMap::new(),
+            call_numbers_by_request: SequenceMap::new(),
             call_numbers: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             probes: SortedMap::new(),
@@ -371,26 +374,32 @@ impl Gateway {
             matches!(call.task, Task::Transact { .. }) && !call.outstanding_requests.is_empty();
         let waited_nanos = now.as_nanos().saturating_sub(call.started_at.as_nanos());
         let age = YOUNGEST_TIMESTAMP.saturating_sub(waited_nanos / 1_000);
-        let transact_request = |client, sequence, steps: Vec<Step>| {
-            let shard = coordinator_of(&steps, self.shard_count);
+        let transact_request = |client, sequence, steps: &mut Vec<Step>| {
+            let shard = coordinator_of(steps, self.shard_count);
+            let mut body = Vec::with_capacity(room_for_steps(steps));
             let request = ShardRequest::Transact {
                 origin: self.origin,
                 call: call_number,
                 client,
                 sequence,
                 age,
-                steps,
+                steps: core::mem::take(steps),
             };
-            (shard, request)
-        };
-        let requests = match &mut call.task {
-            Task::Transact { client, sequence, steps } => {
-                vec![transact_request(*client, *sequence, steps.clone())]
+            request.encode(&mut body);
+            // A retry needs the steps again.
+            if let ShardRequest::Transact { steps: lent_steps, .. } = request {
+                *steps = lent_steps;
             }
-            Task::Scan(shard, request) => vec![(*shard, request.clone())],
+            ShortList::One((shard, body.into()))
+        };
+        let requests: ShortList<(NodeId, Bytes)> = match &mut call.task {
+            Task::Transact { client, sequence, steps } => {
+                transact_request(*client, *sequence, steps)
+            }
+            Task::Scan(shard, request) => ShortList::One((*shard, encode(request))),
             Task::Read(Read { keys, mode: ReadMode::LockKeys, .. }) => {
                 let steps = keys.iter().map(|key| Step::Lock { key: key.clone() });
-                vec![transact_request(ClientId(0), Sequence(0), steps.collect())]
+                transact_request(ClientId(0), Sequence(0), &mut steps.collect())
             }
             Task::Read(read) => {
                 let request_for = |keys| match read.mode {
@@ -404,7 +413,7 @@ impl Gateway {
                 read.shard_count = keys_by_shard.len();
                 keys_by_shard.retain(|shard, _| !read.replies.contains_key(shard));
                 let keys_by_shard = keys_by_shard.into_iter();
-                keys_by_shard.map(|(shard, keys)| (shard, request_for(keys))).collect()
+                keys_by_shard.map(|(shard, keys)| (shard, encode(&request_for(keys)))).collect()
             }
         };
         if requests.is_empty() {
@@ -415,12 +424,11 @@ impl Gateway {
             );
         }
         call.latest_send_first_id = self.last_id + 1;
-        for (shard, request) in requests {
+        for (shard, body) in requests.into_items() {
             self.last_id += 1;
             let request_id = self.last_id;
             call.outstanding_requests.insert(request_id, shard);
             self.call_numbers_by_request.insert(request_id, call_number);
-            let body = encode(&request);
             out.requests.push(Request::Ask { shard, id: request_id, body });
         }
         self.schedule(call_number, now + RESEND_TIMEOUT);

@@ -6,22 +6,23 @@ use super::{
     Item, Limits, Step, Store,
     ask::{Asked, Reply, ShardRequest},
     refusal,
-    resource::{Work, decode},
+    resource::{Work, decode, room_for_steps},
     shard_of,
 };
 use crate::{
-    Boot, ClientId, NodeId, Sequence, Time, Token,
+    Boot, ClientId, Field as _, NodeId, Sequence, Time, Token,
     bank::accounts::{Resource as _, Votes},
     contract::atomic_commit::{self, AbortReason, Event, Kept, Outcome, Transaction, Vote},
     kv,
     service::Group,
     sharded::Request,
-    sorted::SortedMap,
+    sorted::{SequenceMap, SortedMap},
+    util::short_list::ShortList,
 };
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 use bytes::Bytes;
 use calls::{RequestDeduplicator, deduplication_key};
-use core::time::Duration;
+use core::{mem, time::Duration};
 
 /// A checkpoint is encoded in steps of this size, each of which takes about a millisecond.
 const CHECKPOINT_STEP_BYTES: usize = 1 << 20;
@@ -91,11 +92,13 @@ pub(super) struct HostedShard {
     /// The shard's membership, and below, the pending requests for it.
     pub(super) members: Option<Group>,
     membership_reads: SortedMap<Token, Requester>,
-    active_transactions: BTreeMap<Token, ActiveTransaction>,
+    active_transactions: SequenceMap<Token, ActiveTransaction>,
     /// Indexes into `active_transactions`, by transaction and by waiting client.
-    tokens_by_transaction: BTreeMap<Transaction, Token>,
+    tokens_by_transaction: SequenceMap<Transaction, Token>,
     tokens_by_client: BTreeMap<ClientId, Token>,
     deduplicators: SortedMap<(NodeId, u64), RequestDeduplicator>,
+    /// An empty buffer for the votes of `store`.
+    votes: Votes,
     last_token: u64,
     retakes_locks: bool,
     now: Time,
@@ -125,10 +128,11 @@ impl HostedShard {
             scans: SortedMap::new(),
             members: None,
             membership_reads: SortedMap::new(),
-            active_transactions: BTreeMap::new(),
-            tokens_by_transaction: BTreeMap::new(),
+            active_transactions: SequenceMap::new(),
+            tokens_by_transaction: SequenceMap::new(),
             tokens_by_client: BTreeMap::new(),
             deduplicators: SortedMap::new(),
+            votes: Votes::new(),
             last_token: 0,
             retakes_locks: true,
             now: Time::ZERO,
@@ -181,10 +185,9 @@ impl HostedShard {
 
     /// Advances the store's clock. Call this before each request and each event.
     pub(super) fn advance_clock(&mut self, now: Time, requests: &mut Vec<Request>) {
-        let mut votes = Votes::new();
         self.now = now;
-        self.store.advance_clock(now, &mut votes);
-        self.submit_votes(votes, requests);
+        self.store.advance_clock(now, &mut self.votes);
+        self.submit_votes(requests);
     }
 
     pub(super) fn on_request(
@@ -272,11 +275,15 @@ impl HostedShard {
         }
     }
 
-    /// Whether a coordinator sent this shard a step on a key of another shard.
-    fn is_misrouted_work(&self, work: &Bytes) -> bool {
-        // The store rejects work that cannot be decoded.
-        let steps = decode::<Work>(work.clone()).map(|work| work.steps);
-        steps.is_ok_and(|steps| !steps.iter().all(|step| self.owns(step.key())))
+    fn prepare(&mut self, transaction: Transaction, work: Bytes) {
+        let reason = match decode::<Work>(work) {
+            Ok(work) if work.steps.iter().all(|step| self.owns(step.key())) => {
+                return self.store.prepare_work(transaction, work, &mut self.votes);
+            }
+            Ok(_) => refusal::WRONG_SHARD,
+            Err(_) => refusal::MALFORMED,
+        };
+        self.votes.push((transaction, Vote::No { reason: Bytes::from_static(reason) }));
     }
 
     fn begin_read(
@@ -322,7 +329,7 @@ impl HostedShard {
         {
             // A retry of the pending call: it gets the outcome too.
             if active_transaction.sequence == sequence {
-                let earlier = core::mem::replace(&mut active_transaction.requester, requester);
+                let earlier = mem::replace(&mut active_transaction.requester, requester);
                 active_transaction.earlier_requesters.push(earlier);
                 return;
             }
@@ -346,20 +353,7 @@ impl HostedShard {
                 return self.reply(requester, &reply, requests);
             }
         }
-        let mut steps_by_shard: SortedMap<NodeId, Vec<Step>> = SortedMap::new();
-        if steps.is_empty() {
-            steps_by_shard.extend((1..=self.shard_count).map(|shard| (NodeId(shard), Vec::new())));
-        }
-        for step in steps {
-            let shard = shard_of(step.key(), self.shard_count);
-            steps_by_shard.entry(shard).or_default().push(step);
-        }
-        let work = steps_by_shard.into_iter().map(|(shard, steps)| {
-            let call = (has_session && shard == self.shard).then_some((client, sequence));
-            let work = Work { age, call, steps, rejection: None };
-            (shard, work.encode())
-        });
-        let work = work.collect();
+        let work = self.split_work(age, has_session.then_some((client, sequence)), steps);
         let active_transaction = ActiveTransaction {
             requester,
             earlier_requesters: Vec::new(),
@@ -371,6 +365,31 @@ impl HostedShard {
             has_replied: false,
         };
         self.begin(active_transaction, work, requests);
+    }
+
+    /// Encodes each shard's part of a transaction. The parts share one buffer.
+    fn split_work(
+        &self,
+        age: u64,
+        call: Option<(ClientId, Sequence)>,
+        steps: Vec<Step>,
+    ) -> Vec<(NodeId, Bytes)> {
+        let mut parts: SortedMap<NodeId, (ShortList<Step>, usize)> = SortedMap::new();
+        if steps.is_empty() {
+            parts.extend((1..=self.shard_count).map(|shard| (NodeId(shard), Default::default())));
+        }
+        for step in steps {
+            parts.entry(shard_of(step.key(), self.shard_count)).or_default().0.push(step);
+        }
+        let room_bytes = parts.values().map(|(steps, _)| room_for_steps(steps));
+        let mut buffer = Vec::with_capacity(room_bytes.sum());
+        for (shard, (steps, encoded_bytes)) in &mut parts {
+            let (call, start) = (call.filter(|_| *shard == self.shard), buffer.len());
+            Work { age, call, steps: mem::take(steps), rejection: None }.put(&mut buffer);
+            *encoded_bytes = buffer.len() - start;
+        }
+        let mut buffer = Bytes::from(buffer);
+        parts.iter().map(|(shard, (_, bytes))| (*shard, buffer.split_to(*bytes))).collect()
     }
 
     fn begin(
@@ -395,7 +414,7 @@ impl HostedShard {
         let work = Work {
             age: active_transaction.age,
             call: Some((active_transaction.client, active_transaction.sequence)),
-            steps: Vec::new(),
+            steps: ShortList::default(),
             rejection: Some(reason.clone()),
         };
         let active_transaction = ActiveTransaction {
@@ -418,7 +437,7 @@ impl HostedShard {
         };
         active_transaction.has_replied = true;
         let requester = active_transaction.requester;
-        let earlier_requesters = core::mem::take(&mut active_transaction.earlier_requesters);
+        let earlier_requesters = mem::take(&mut active_transaction.earlier_requesters);
         self.tokens_by_client.remove(&active_transaction.client);
         for requester in core::iter::once(requester).chain(earlier_requesters) {
             self.reply(requester, reply, requests);
@@ -439,10 +458,13 @@ impl HostedShard {
         Some(active_transaction)
     }
 
-    fn submit_votes(&self, votes: Votes, requests: &mut Vec<Request>) {
-        for (transaction, vote) in votes {
-            self.request(atomic_commit::Request::Vote { transaction, vote }, requests);
-        }
+    fn submit_votes(&mut self, requests: &mut Vec<Request>) {
+        let (shard, run) = (self.shard, self.incarnation);
+        requests.extend(self.votes.drain(..).map(|(transaction, vote)| Request::Node {
+            shard,
+            run,
+            request: atomic_commit::Request::Vote { transaction, vote },
+        }));
     }
 
     pub(super) fn restore_failure(&self) -> Option<&str> {
@@ -471,12 +493,7 @@ impl HostedShard {
     }
 
     /// Reports that the store has applied an outcome.
-    fn report_applied(
-        &mut self,
-        transaction: Transaction,
-        votes: Votes,
-        requests: &mut Vec<Request>,
-    ) {
+    fn report_applied(&mut self, transaction: Transaction, requests: &mut Vec<Request>) {
         let kept = Kept::Log;
         self.request(atomic_commit::Request::Done { transaction, kept }, requests);
         if self.next_checkpoint_step_at.is_some() {
@@ -486,11 +503,10 @@ impl HostedShard {
         {
             self.checkpoint(self.now, requests);
         }
-        self.submit_votes(votes, requests);
+        self.submit_votes(requests);
     }
 
     pub(super) fn on_event(&mut self, event: Event, requests: &mut Vec<Request>) {
-        let mut votes = Votes::new();
         match event {
             Event::Started { token, transaction } => {
                 if let Some(active_transaction) = self.active_transactions.get_mut(&token) {
@@ -498,14 +514,9 @@ impl HostedShard {
                     self.tokens_by_transaction.insert(transaction, token);
                 }
             }
-            Event::Prepare { transaction, work } if self.is_misrouted_work(&work) => {
-                let reason = Bytes::from_static(refusal::WRONG_SHARD);
-                votes.push((transaction, Vote::No { reason }));
-                self.submit_votes(votes, requests);
-            }
             Event::Prepare { transaction, work } => {
-                self.store.prepare(transaction, work, &mut votes);
-                self.submit_votes(votes, requests);
+                self.prepare(transaction, work);
+                self.submit_votes(requests);
             }
             Event::Restore { state } => self.store.restore(state),
             Event::Recovered { transaction, redo } => {
@@ -514,13 +525,13 @@ impl HostedShard {
                 }
             }
             Event::Commit { transaction, redo } => {
-                self.store.commit(transaction, redo, &mut votes);
-                self.report_applied(transaction, votes, requests);
+                self.store.commit(transaction, redo, &mut self.votes);
+                self.report_applied(transaction, requests);
                 self.on_committed(transaction, requests);
             }
             Event::Abort { transaction } => {
-                self.store.abort(transaction, &mut votes);
-                self.report_applied(transaction, votes, requests);
+                self.store.abort(transaction, &mut self.votes);
+                self.report_applied(transaction, requests);
             }
             Event::Ended { token, transaction, outcome, reason } => {
                 let Some(active_transaction) = self.active_transactions.get(&token) else {

@@ -12,7 +12,8 @@ use crate::{
         refusal::LOCKED,
     },
     contract::atomic_commit::{Transaction, Vote},
-    sorted::SequenceSet,
+    sorted::{SequenceMap, SequenceSet},
+    util::short_list::ShortList,
     wire::kept,
 };
 use alloc::{
@@ -21,6 +22,7 @@ use alloc::{
     vec::Vec,
 };
 use bytes::{Bytes, BytesMut};
+use core::mem;
 use deletions::Deletions;
 
 /// Number of clients whose last call is remembered, as in a replicated log.
@@ -42,12 +44,12 @@ const ITEM_OVERHEAD_BYTES: usize = 12;
 const CALL_BYTES: usize = 32;
 
 /// One shard's part of a transaction, as it is sent with the prepare.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Work {
     pub(super) age: u64,
     /// On the coordinating shard: the client's call, for deduplication.
     pub(super) call: Option<(ClientId, Sequence)>,
-    pub(super) steps: Vec<Step>,
+    pub(super) steps: ShortList<Step>,
     /// If set, the transaction only records that the call was rejected for this reason.
     pub(super) rejection: Option<Bytes>,
 }
@@ -73,13 +75,16 @@ impl Field for Work {
     }
 }
 
+/// Keys in ascending order, with their new values. `None` deletes a key.
+type Writes = ShortList<(Bytes, Option<Bytes>)>;
+
 /// The data logged with a yes vote: the transaction's locks and writes.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 struct Redo {
     age: u64,
-    locks: Vec<u64>,
+    locks: ShortList<u64>,
     call: Option<(ClientId, Sequence)>,
-    writes: Vec<(Bytes, Option<Bytes>)>,
+    writes: Writes,
     rejection: Option<Bytes>,
 }
 
@@ -102,12 +107,19 @@ impl Field for Redo {
     }
 }
 
-/// Encodes a value with about `payload_bytes` of keys and values in `item_count` steps or writes. A buffer that
-/// had to grow would end up twice as large, and redo data is kept until the next checkpoint.
-fn encode(value: &impl Field, item_count: usize, payload_bytes: usize) -> Bytes {
-    let mut out = Vec::with_capacity(64 + 16 * item_count + payload_bytes);
-    value.put(&mut out);
-    out.into()
+/// The room for encoding about `payload_bytes` of keys and values in `item_count` steps or writes. A
+/// buffer that had to grow would end up twice as large, and redo data is kept until the next checkpoint.
+const fn encoding_room(item_count: usize, payload_bytes: usize) -> usize {
+    64 + 16 * item_count + payload_bytes
+}
+
+/// The room for encoding `steps` and the few numbers around them.
+pub(super) fn room_for_steps(steps: &[Step]) -> usize {
+    let step_sizes = steps.iter().map(|step| match step {
+        Step::Put { key, value } | Step::Append { key, value } => key.len() + value.len(),
+        other => other.key().len(),
+    });
+    encoding_room(steps.len(), step_sizes.sum())
 }
 
 pub(super) fn decode<T: Field>(bytes: Bytes) -> Result<T, DecodeError> {
@@ -137,8 +149,10 @@ pub struct Store {
     /// `eviction_order` and its result.
     last_calls: BTreeMap<ClientId, (u64, (Sequence, CallResult))>,
     /// Transactions that wait for locks, or hold them.
-    in_flight: BTreeMap<Transaction, Work>,
+    in_flight: SequenceMap<Transaction, Work>,
     locks: Locks,
+    /// An empty buffer for the verdicts of `locks`.
+    verdicts: Vec<Verdict>,
     /// Transactions committed since the last checkpoint. A duplicate commit must have no effect.
     applied_transactions: SequenceSet<Transaction>,
     /// Transactions committed between the last two checkpoints. A duplicate commit may have been in
@@ -180,25 +194,25 @@ impl Redo {
         let writes = self.writes.iter();
         let write_sizes =
             writes.map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
-        encode(self, self.locks.len(), write_sizes.sum())
+        let mut out = Vec::with_capacity(encoding_room(self.locks.len(), write_sizes.sum()));
+        self.put(&mut out);
+        out.into()
     }
 }
 
 impl Work {
     pub(super) fn encode(&self) -> Bytes {
-        let step_sizes = self.steps.iter().map(|step| match step {
-            Step::Put { key, value } | Step::Append { key, value } => key.len() + value.len(),
-            other => other.key().len(),
-        });
-        encode(self, self.steps.len(), step_sizes.sum())
+        let mut out = Vec::with_capacity(room_for_steps(&self.steps));
+        self.put(&mut out);
+        out.into()
     }
 
     /// Whether this work takes a [cut](super::cut).
-    const fn is_cut(&self) -> bool {
+    fn is_cut(&self) -> bool {
         self.steps.is_empty() && self.rejection.is_none()
     }
 
-    fn lock_keys(&self) -> Vec<u64> {
+    fn lock_keys(&self) -> ShortList<u64> {
         let key_locks = self.steps.iter().map(|step| hash(step.key()));
         let client_lock = self.call.map(|(client, _)| lock_of_client(client));
         key_locks.chain(client_lock).collect()
@@ -213,9 +227,10 @@ impl Store {
             items: BTreeMap::new(),
             deletions: Deletions::new(limits.timeout),
             last_calls: BTreeMap::new(),
-            in_flight: BTreeMap::new(),
+            in_flight: SequenceMap::new(),
             // Only the leader runs the policy. The log holds the resulting locks and writes.
             locks: Locks::new(limits.policy),
+            verdicts: Vec::new(),
             applied_transactions: SequenceSet::default(),
             previous_applied_transactions: SequenceSet::default(),
             commits_per_checkpoint: limits.checkpoint_every,
@@ -280,9 +295,9 @@ impl Store {
 
     /// Requests the locks of a pending transaction.
     fn acquire_locks(&mut self, transaction: Transaction, votes: &mut Votes) {
-        let mut verdicts = Vec::new();
+        let mut verdicts = mem::take(&mut self.verdicts);
         if let Some(work) = self.in_flight.get(&transaction) {
-            self.locks.acquire(transaction, work.age, work.lock_keys(), &mut verdicts);
+            self.locks.acquire_listed(transaction, work.age, work.lock_keys(), &mut verdicts);
         }
         self.vote_on_verdicts(verdicts, votes);
     }
@@ -381,10 +396,10 @@ impl Store {
     }
 
     /// Computes the writes of a transaction that holds its locks.
-    fn compute_writes(&self, work: &Work) -> Result<Vec<(Bytes, Option<Bytes>)>, &'static [u8]> {
+    fn compute_writes(&self, work: &Work) -> Result<Writes, &'static [u8]> {
         let mut writes: BTreeMap<&Bytes, Option<Bytes>> = BTreeMap::new();
         let mut write_bytes = 0;
-        for step in &work.steps {
+        for step in work.steps.iter() {
             let key = step.key();
             let entry_bytes =
                 |value: &Option<Bytes>| key.len() + value.as_ref().map_or(0, Bytes::len);
@@ -422,6 +437,9 @@ impl Store {
             if is_too_large || write_bytes > WRITE_BYTES_MAX {
                 return Err(refusal::TOO_LARGE);
             }
+            if work.steps.len() == 1 {
+                return Ok(ShortList::One((key.clone(), value)));
+            }
             writes.insert(key, value);
         }
         let writes = writes.into_iter().map(|(key, value)| (key.clone(), value));
@@ -457,30 +475,46 @@ impl Store {
 
     /// Turns what the lock table decided into votes. A vote that releases locks may decide more transactions.
     fn vote_on_verdicts(&mut self, mut verdicts: Vec<Verdict>, votes: &mut Votes) {
-        while !verdicts.is_empty() {
-            let mut next_verdicts = Vec::new();
-            for verdict in verdicts.drain(..) {
-                let (transaction, vote) = match verdict {
-                    Verdict::Granted(transaction) => (transaction, self.decide_vote(transaction)),
-                    Verdict::Refused(transaction) | Verdict::Wounded(transaction) => {
-                        (transaction, lock_conflict_vote())
-                    }
-                };
-                if matches!(vote, Vote::Yes { .. }) {
-                    self.record_locked_read(transaction);
-                } else {
-                    self.in_flight.remove(&transaction);
-                    self.locks.release(transaction, &mut next_verdicts);
+        let mut position = 0;
+        while let Some(verdict) = verdicts.get(position) {
+            position += 1;
+            let (transaction, vote) = match *verdict {
+                Verdict::Granted(transaction) => (transaction, self.decide_vote(transaction)),
+                Verdict::Refused(transaction) | Verdict::Wounded(transaction) => {
+                    (transaction, lock_conflict_vote())
                 }
-                votes.push((transaction, vote));
+            };
+            if matches!(vote, Vote::Yes { .. }) {
+                self.record_locked_read(transaction);
+            } else {
+                self.in_flight.remove(&transaction);
+                self.locks.release(transaction, &mut verdicts);
             }
-            verdicts = next_verdicts;
+            votes.push((transaction, vote));
         }
+        verdicts.clear();
+        self.verdicts = verdicts;
+    }
+
+    /// Like [`Resource::prepare`], for work that is already decoded.
+    pub(super) fn prepare_work(&mut self, transaction: Transaction, work: Work, votes: &mut Votes) {
+        // Waiting here could deadlock: on another shard, the cut may be waiting for this
+        // transaction.
+        if self.cuts.is_holding() {
+            return votes.push((transaction, lock_conflict_vote()));
+        }
+        let is_cut = work.is_cut();
+        self.in_flight.insert(transaction, work);
+        if is_cut {
+            self.cuts.hold(transaction);
+            return self.cut_when_drained(votes);
+        }
+        self.acquire_locks(transaction, votes);
     }
 
     fn release_locks(&mut self, transaction: Transaction, votes: &mut Votes) {
         self.in_flight.remove(&transaction);
-        let mut verdicts = Vec::new();
+        let mut verdicts = mem::take(&mut self.verdicts);
         self.locks.release(transaction, &mut verdicts);
         self.vote_on_verdicts(verdicts, votes);
         self.cut_when_drained(votes);
@@ -505,28 +539,19 @@ fn add_decimal(value: Option<&[u8]>, amount: i64) -> Result<Bytes, &'static [u8]
 
 impl Resource for Store {
     fn prepare(&mut self, transaction: Transaction, work: Bytes, votes: &mut Votes) {
-        let Ok(work) = decode::<Work>(work) else {
-            let reason = Bytes::from_static(refusal::MALFORMED);
-            return votes.push((transaction, Vote::No { reason }));
-        };
-        // Waiting here could deadlock: on another shard, the cut may be waiting for this
-        // transaction.
-        if self.cuts.is_holding() {
-            return votes.push((transaction, lock_conflict_vote()));
+        match decode(work) {
+            Ok(work) => self.prepare_work(transaction, work, votes),
+            Err(_) => {
+                let reason = Bytes::from_static(refusal::MALFORMED);
+                votes.push((transaction, Vote::No { reason }));
+            }
         }
-        let is_cut = work.is_cut();
-        self.in_flight.insert(transaction, work);
-        if is_cut {
-            self.cuts.hold(transaction);
-            return self.cut_when_drained(votes);
-        }
-        self.acquire_locks(transaction, votes);
     }
 
     fn recovered(&mut self, transaction: Transaction, redo: Bytes) {
         // Decoding cannot fail: this shard logged it.
         if let Ok(redo) = decode::<Redo>(redo) {
-            self.locks.hold(transaction, redo.age, redo.locks);
+            self.locks.hold(transaction, redo.age, redo.locks.to_vec());
         }
     }
 
@@ -543,7 +568,7 @@ impl Resource for Store {
         {
             let version = Some(transaction);
             self.bytes_since_checkpoint += COMMIT_BYTES;
-            for (key, value) in redo.writes {
+            for (key, value) in redo.writes.into_items() {
                 self.bytes_since_checkpoint += key.len() + value.as_ref().map_or(0, Bytes::len);
                 let value = value.map(|value| match value.len() >= shared_bytes_min {
                     true => value,

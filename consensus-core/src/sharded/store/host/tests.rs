@@ -167,7 +167,7 @@ fn a_shard_rejects_keys_of_other_shards() {
                 matches!(&requests[..], [Request::Answer { body, .. }] if *body == rejection);
             assert_eq!(is_rejected, is_foreign, "{request:?}: {requests:?}");
         }
-        let work = Work::encode(&Work { age: 0, call: None, steps, rejection: None });
+        let work = Work::encode(&Work { age: 0, call: None, steps: steps.into(), rejection: None });
         let mut requests = Vec::new();
         hosted_shard.on_event(Event::Prepare { transaction, work }, &mut requests);
         let [Request::Node { request: atomic_commit::Request::Vote { vote, .. }, .. }] =
@@ -197,7 +197,7 @@ fn without_headroom_a_checkpoint_waits_for_the_driver() {
         let mut requests = Vec::new();
         let transaction = Transaction { coordinator: NodeId(1), boot: Boot(1), sequence: 1 };
         let steps = alloc::vec![Step::Put { key: "key".into(), value: "value".into() }];
-        let work = Work { age: 0, call: None, steps, rejection: None }.encode();
+        let work = Work { age: 0, call: None, steps: steps.into(), rejection: None }.encode();
         hosted_shard.on_event(Event::Prepare { transaction, work }, &mut requests);
         let Some(Request::Node {
             request: atomic_commit::Request::Vote { vote: Vote::Yes { redo }, .. },

@@ -14,7 +14,7 @@ fn vote(store: &mut Store, sequence: u64, steps: Vec<Step>) -> Vote {
     let work = Work {
         age: 0,
         call: Some((ClientId(sequence.into()), Sequence(1))),
-        steps,
+        steps: steps.into(),
         rejection: None,
     };
     let mut votes = Votes::new();
@@ -48,7 +48,7 @@ fn only_recent_locked_reads_are_retained() {
     let large_value = Bytes::from(alloc::vec![0; LOCKED_READ_BYTES_MAX / 4]);
     store.items.insert(key.clone(), Item { version: None, value: Some(large_value.clone()) });
     let mut locked_read_owners_after = |sequence, steps: Vec<Step>| {
-        let work = Work { age: 0, call: None, steps, rejection: None };
+        let work = Work { age: 0, call: None, steps: steps.into(), rejection: None };
         let mut votes = Votes::new();
         store.prepare(transaction(sequence), work.encode(), &mut votes);
         store.abort(transaction(sequence), &mut votes);
