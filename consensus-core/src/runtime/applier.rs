@@ -1,5 +1,6 @@
 //! Runs a service and its pending calls, either on the pump's task or [on its own task](service_task).
 
+mod blocking_task;
 mod held_calls;
 mod pool;
 mod service_task;

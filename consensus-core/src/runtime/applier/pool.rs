@@ -3,19 +3,18 @@
 //! Waking a thread for each batch takes longer than a batch of a few commands. But a batch may also
 //! hang, so more threads are started once the batches behind it have waited for [`STALL_TIMEOUT`].
 
-use crate::platform::spawn_blocking;
-use crate::runtime::event_count::lock;
-use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
+use crate::{platform, runtime::event_count::lock};
+use alloc::{collections::VecDeque, vec::Vec};
 use core::{
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
     time::Duration,
 };
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, LazyLock, Mutex, Weak},
 };
 use tokio::{
-    runtime::{Handle, Id},
+    runtime::{Builder, Handle, Id, Runtime},
     sync::{
         Notify,
         oneshot::{self, error::TryRecvError},
@@ -34,31 +33,33 @@ const SPAWN_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// One pool per runtime, because a pool uses its runtime's blocking threads.
 static POOLS: Mutex<Vec<(Id, Weak<Pool>)>> = Mutex::new(Vec::new());
 
-type Job = Box<dyn FnOnce() + Send>;
+/// A pool occupies at most this many blocking threads of its runtime, which has 512 by default and also
+/// needs them for files. Hung services thus never exhaust them.
+const RUNTIME_THREADS_MAX: usize = 64;
+
+/// Provides the threads beyond those. It runs no tasks.
+static OVERFLOW_THREADS: LazyLock<Option<Runtime>> =
+    LazyLock::new(|| Builder::new_current_thread().max_blocking_threads(1 << 20).build().ok());
+
+pub(super) trait Job: Send + Sync {
+    fn run(self: Arc<Self>);
+}
 
 /// The pool of one runtime. Its dispatcher task is aborted when the last reference is dropped.
 pub(in crate::runtime) struct Pool {
     queue: Arc<JobQueue>,
     dispatcher: AbortHandle,
-    /// The number of live [`InFlightGuard`]s.
-    jobs_in_flight: AtomicUsize,
-}
-
-/// Counts a job as in flight until the task that waits for it has resumed and dropped this guard.
-#[must_use]
-pub(super) struct InFlightGuard<'a>(&'a Pool);
-
-impl Drop for InFlightGuard<'_> {
-    fn drop(&mut self) {
-        self.0.jobs_in_flight.fetch_sub(1, Relaxed);
-    }
 }
 
 #[derive(Default)]
 struct JobQueue {
-    jobs: Mutex<VecDeque<Job>>,
+    jobs: Mutex<VecDeque<Arc<dyn Job>>>,
     /// Notified when a job is pushed onto an empty queue.
     became_nonempty: Notify,
+    /// The jobs that have run since the dispatcher last woke.
+    recent_job_count: AtomicUsize,
+    /// Has one more reference for each of the runtime's threads that the pool occupies.
+    runtime_threads: Arc<()>,
 }
 
 impl Pool {
@@ -74,28 +75,25 @@ impl Pool {
         }
         let queue = Arc::<JobQueue>::default();
         let dispatcher = tokio::spawn(dispatch(Arc::clone(&queue))).abort_handle();
-        let pool = Arc::new(Self { queue, dispatcher, jobs_in_flight: AtomicUsize::new(0) });
+        let pool = Arc::new(Self { queue, dispatcher });
         pools.push((runtime_id, Arc::downgrade(&pool)));
         pool
     }
 
-    /// Runs `job` on a blocking thread.
-    pub(super) fn submit(&self, job: impl FnOnce() + Send + 'static) -> InFlightGuard<'_> {
-        let is_only_job = self.jobs_in_flight.fetch_add(1, Relaxed) == 0;
-        let guard = InFlightGuard(self);
-        if is_only_job {
-            // Bypass the queue, which would add a fifth to a single client's latency.
-            spawn_blocking(job);
-            return guard;
-        }
+    /// Runs `job` on a thread of its own. Call this in the pool's runtime.
+    pub(super) fn spawn_thread(&self, job: impl FnOnce() + Send + 'static) {
+        drop(self.queue.spawn_thread(job));
+    }
+
+    /// Runs `job` on a shared thread.
+    pub(super) fn submit(&self, job: Arc<dyn Job>) {
         let mut jobs = lock(&self.queue.jobs);
-        jobs.push_back(Box::new(job));
+        jobs.push_back(job);
         let was_queue_empty = jobs.len() == 1;
         drop(jobs);
         if was_queue_empty {
             self.queue.became_nonempty.notify_one();
         }
-        guard
     }
 }
 
@@ -110,8 +108,26 @@ impl JobQueue {
         lock(&self.jobs).len()
     }
 
-    fn pop(&self) -> Option<Job> {
+    fn pop(&self) -> Option<Arc<dyn Job>> {
         lock(&self.jobs).pop_front()
+    }
+
+    fn spawn_thread(&self, job: impl FnOnce() + Send + 'static) -> JoinHandle<()> {
+        if Arc::strong_count(&self.runtime_threads) > RUNTIME_THREADS_MAX
+            && platform::simulated().is_none()
+            && let Some(overflow_threads) = &*OVERFLOW_THREADS
+        {
+            let runtime = Handle::current();
+            return overflow_threads.spawn_blocking(move || {
+                let _context = runtime.enter();
+                job();
+            });
+        }
+        let thread_guard = Arc::clone(&self.runtime_threads);
+        platform::spawn_blocking(move || {
+            job();
+            drop(thread_guard);
+        })
     }
 }
 
@@ -119,8 +135,11 @@ impl JobQueue {
 async fn dispatch(queue: Arc<JobQueue>) {
     loop {
         queue.became_nonempty.notified().await;
-        // Let the other ready tasks submit their jobs first.
-        yield_now().await;
+        // Let the other ready tasks submit their jobs first. For a single client, that would add a
+        // fifth to the latency.
+        if queue.recent_job_count.swap(0, Relaxed) > 1 {
+            yield_now().await;
+        }
         let mut thread_count = 1;
         loop {
             let workers = (0..queue.len().min(thread_count)).map(|_| Worker::start(&queue));
@@ -153,12 +172,13 @@ struct Worker {
 impl Worker {
     fn start(queue: &Arc<JobQueue>) -> Self {
         let (started_tx, started_rx) = oneshot::channel();
-        let queue = Arc::clone(queue);
-        let thread = spawn_blocking(move || {
+        let worker_queue = Arc::clone(queue);
+        let thread = queue.spawn_thread(move || {
             drop(started_tx);
-            while let Some(job) = queue.pop() {
+            while let Some(job) = worker_queue.pop() {
+                worker_queue.recent_job_count.fetch_add(1, Relaxed);
                 // A panic must not keep the remaining jobs from running.
-                let _ = catch_unwind(AssertUnwindSafe(job));
+                let _ = catch_unwind(AssertUnwindSafe(|| job.run()));
             }
         });
         Self { started_rx, thread }
@@ -184,16 +204,21 @@ mod tests {
     use std::{sync::RwLock, thread};
     use tokio::sync::mpsc;
 
+    impl<F: Fn() + Send + Sync> Job for F {
+        fn run(self: Arc<Self>) {
+            self();
+        }
+    }
+
     /// The clock is paused, so the queue never appears to stall.
     #[tokio::test(start_paused = true)]
     async fn jobs_that_are_ready_together_share_one_thread_and_keep_their_order() {
         let (pool, (done_tx, mut done_rx)) = (Pool::current(), mpsc::unbounded_channel());
-        let _first_guard = pool.submit(|| ());
         for job_number in 0..100 {
             let done_tx = done_tx.clone();
-            let _ = pool.submit(move || {
-                done_tx.send((job_number, thread::current().id())).expect("awaited")
-            });
+            pool.submit(Arc::new(move || {
+                done_tx.send((job_number, thread::current().id())).expect("awaited");
+            }));
         }
         let mut thread_ids = Vec::new();
         for expected_job_number in 0..100 {
@@ -210,27 +235,19 @@ mod tests {
     async fn jobs_that_hang_or_panic_do_not_block_later_jobs() {
         let (pool, blocking_lock) = (Pool::current(), Arc::new(RwLock::new(())));
         let write_guard = blocking_lock.write().expect("new");
-        let _first_guard = pool.submit(|| ());
-        let _ = pool.submit(|| panic!("as the test wants"));
-        for _ in 0..40 {
+        pool.submit(Arc::new(|| panic!("as the test wants")));
+        // More than the runtime has threads.
+        for _ in 0..600 {
             let blocking_lock = Arc::clone(&blocking_lock);
-            let _ = pool.submit(move || drop(blocking_lock.read()));
+            pool.submit(Arc::new(move || drop(blocking_lock.read())));
         }
         for _ in 0..2 {
-            let (done_tx, done_rx) = oneshot::channel();
-            let _ = pool.submit(move || done_tx.send(()).expect("awaited"));
-            done_rx.await.expect("runs");
+            let (done_tx, mut done_rx) = mpsc::unbounded_channel();
+            pool.submit(Arc::new(move || done_tx.send(Handle::current().id()).expect("awaited")));
+            assert_eq!(done_rx.recv().await, Some(Handle::current().id()));
         }
+        tokio::task::spawn_blocking(|| ()).await.expect("the runtime has threads left");
         drop(write_guard);
-    }
-
-    #[tokio::test]
-    async fn a_single_job_bypasses_the_queue() {
-        let pool = Pool::current();
-        for _ in 0..2 {
-            let _guard = pool.submit(|| ());
-            assert_eq!(pool.queue.len(), 0);
-        }
     }
 
     #[tokio::test]

@@ -1,6 +1,9 @@
 //! Runs a service on its own task, and defines the channel between that task and the pump.
 
-use super::{Pool, ServiceRunner};
+use super::{
+    Pool, ServiceRunner,
+    blocking_task::{Activity, BlockingTask},
+};
 use crate::{
     Algorithm, Time,
     runtime::{
@@ -8,17 +11,14 @@ use crate::{
         node::NodeError,
     },
 };
-use alloc::vec::Vec;
-use core::{cell::Cell, future::poll_fn, mem, task::Poll, time::Duration};
-use std::{
-    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst},
-    },
+use alloc::{boxed::Box, vec::Vec};
+use core::{cell::Cell, future::poll_fn, mem, pin::pin, task::Poll, time::Duration};
+use std::sync::{
+    Arc, Mutex,
+    atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst},
 };
 use tokio::{
-    sync::{Notify, oneshot},
+    sync::Notify,
     time::{Instant, sleep_until},
 };
 
@@ -37,13 +37,6 @@ const fn is_behind(event_count: usize, backlog_bytes: u64, events_limit: usize) 
 /// a yield may wake another thread and so cost a few microseconds.
 const YIELD_INTERVAL: Duration = Duration::from_millis(1);
 
-/// A batch of up to this duration may run in the pool, where it delays other services. For a longer
-/// one, waking a thread adds at most 10%.
-const POOLED_BATCH_DURATION_MAX: Duration = Duration::from_micros(200);
-/// A service moves to the pool after this many consecutive short batches. One is not enough:
-/// a slow service also has short batches in which it only accepts calls.
-const SHORT_BATCHES_BEFORE_POOLING: u8 = 8;
-
 /// The channel between the pump and a service on its own task.
 #[derive(Debug)]
 pub(in crate::runtime) struct ServiceChannel<A: Algorithm> {
@@ -58,12 +51,7 @@ pub(in crate::runtime) struct ServiceChannel<A: Algorithm> {
     /// The log's memory limit, which applies to `pending_bytes` too.
     bytes_max: AtomicU64,
     pub(in crate::runtime) open_call_count: AtomicUsize,
-    /// When the service started its current batch, or started waiting for a thread to run it, in
-    /// nanoseconds. Zero while the service is idle.
-    batch_started_ns: AtomicU64,
-    /// Whether a batch is waiting for a thread. This lasts long only if hung services occupy all
-    /// threads.
-    lacks_thread: AtomicBool,
+    activity: Arc<Activity>,
     is_stopping: AtomicBool,
     /// Notified when `is_stopping` is set.
     stop_signal: Notify,
@@ -103,8 +91,7 @@ impl<A: Algorithm> ServiceChannel<A> {
             pending_bytes: AtomicU64::new(0),
             bytes_max: AtomicU64::new(u64::MAX),
             open_call_count: AtomicUsize::new(0),
-            batch_started_ns: AtomicU64::new(0),
-            lacks_thread: AtomicBool::new(false),
+            activity: Arc::default(),
             is_stopping: AtomicBool::new(false),
             stop_signal: Notify::new(),
             failure: Mutex::new(None),
@@ -178,12 +165,12 @@ impl<A: Algorithm> ServiceChannel<A> {
 
     /// Whether the service waits for a thread.
     pub(in crate::runtime) fn lacks_thread(&self) -> bool {
-        self.lacks_thread.load(SeqCst)
+        self.activity.lacks_thread.load(SeqCst)
     }
 
     /// How long the service has been running its current batch, or waiting for a thread to run it.
     pub(in crate::runtime) fn busy_duration(&self, now: Time) -> Duration {
-        match self.batch_started_ns.load(SeqCst) {
+        match self.activity.started_ns.load(SeqCst) {
             0 => Duration::ZERO,
             started_ns => now.since(Time::from_nanos(started_ns)),
         }
@@ -293,21 +280,33 @@ async fn yield_to_woken_tasks() {
     .await;
 }
 
-/// Like [`run`], for one of many services in a process. Each batch runs on a blocking thread, so a
-/// hung service does not block any task. Waking a thread costs a few microseconds per batch, unless
-/// the service has a `pool` and its batches are [short](POOLED_BATCH_DURATION_MAX).
+/// Like [`run`], for one of many services in a process. The service runs on blocking threads, so it
+/// blocks no task if it hangs.
 pub(in crate::runtime) async fn run_on_blocking_threads<A: Algorithm>(
-    mut runner: ServiceRunner<A>,
+    runner: ServiceRunner<A>,
     channel: Arc<ServiceChannel<A>>,
     events_limit: usize,
     pool: Option<Arc<Pool>>,
 ) where
+    A::Event: Send,
     ServiceRunner<A>: Send + 'static,
     ServiceChannel<A>: Send + Sync + 'static,
 {
     let _exit_guard = ExitGuard(&channel);
-    // Start outside the pool, because the service first restores its state.
-    let mut consecutive_short_batches = 0_u8;
+    let (clock, activity) = (runner.clock, Arc::clone(&channel.activity));
+    let batches = Box::pin(run_batches(runner, Arc::clone(&channel), events_limit));
+    BlockingTask::run(batches, pool, (clock, activity), &channel.stop_signal).await;
+}
+
+/// Handles batches until the node stops. Yields between two of them, because other services may be
+/// waiting for the thread.
+async fn run_batches<A: Algorithm>(
+    mut runner: ServiceRunner<A>,
+    channel: Arc<ServiceChannel<A>>,
+    events_limit: usize,
+) {
+    let (mut events, mut has_run_batch) = (Vec::new(), false);
+    let (mut sleep, mut armed_deadline) = (pin!(sleep_until(Instant::now())), None);
     loop {
         channel.service_wakeups.prepare_wait();
         if channel.is_stopping.load(SeqCst) {
@@ -317,104 +316,32 @@ pub(in crate::runtime) async fn run_on_blocking_threads<A: Algorithm>(
         let is_wake_due = next_wake.is_some_and(|deadline| deadline <= runner.clock.now());
         if channel.needs_wakeup.load(SeqCst) || is_wake_due || runner.take_calls() {
             channel.service_wakeups.cancel_wait();
-            let pool = pool
-                .as_deref()
-                .filter(|_| consecutive_short_batches >= SHORT_BATCHES_BEFORE_POOLING);
-            let Some((returned_runner, elapsed)) =
-                offload_batches(runner, &channel, events_limit, pool).await
-            else {
-                return;
-            };
-            runner = returned_runner;
-            // A duration of zero means that a test has paused the clock. The pool could then never
-            // detect a service that stalls it. A simulation delays jobs in virtual time instead.
-            let is_timed = !elapsed.is_zero() || crate::platform::simulated().is_some();
-            consecutive_short_batches = match is_timed && elapsed <= POOLED_BATCH_DURATION_MAX {
-                true => consecutive_short_batches.saturating_add(1),
-                false => 0,
-            };
+            if mem::take(&mut has_run_batch) {
+                yield_to_woken_tasks().await;
+                continue;
+            }
+            run_batch(&mut runner, &channel, &mut events, events_limit);
             if let Some(error) = runner.take_failure() {
                 *lock(&channel.failure) = Some(error);
                 return;
             }
+            has_run_batch = true;
             continue;
         }
-        wait_for_wakeup(
-            &channel.service_wakeups,
-            next_wake.map(|deadline| runner.clock.instant_of(deadline)),
-        )
-        .await;
-    }
-}
-
-/// Handles the pending input on another thread, and returns the runner and the time taken. Returns
-/// `None` if the node stops before a thread is free, so that shutdown does not wait for the
-/// services that occupy all threads.
-async fn offload_batches<A: Algorithm>(
-    runner: ServiceRunner<A>,
-    channel: &Arc<ServiceChannel<A>>,
-    events_limit: usize,
-    pool: Option<&Pool>,
-) -> Option<(ServiceRunner<A>, Duration)>
-where
-    ServiceRunner<A>: Send + 'static,
-    ServiceChannel<A>: Send + Sync + 'static,
-{
-    let started_ns = runner.clock.now().as_nanos().max(1);
-    channel.batch_started_ns.store(started_ns, SeqCst);
-    channel.lacks_thread.store(true, SeqCst);
-    let pending_runner = Arc::new(Mutex::new(Some(runner)));
-    let (runner_slot, job_channel) = (Arc::clone(&pending_runner), Arc::clone(channel));
-    let (result_tx, mut result_rx) = oneshot::channel();
-    let is_pooled = pool.is_some();
-    let job = move || {
-        let Some(runner) = lock(&runner_slot).take() else {
-            return;
-        };
-        let run_all_batches =
-            AssertUnwindSafe(|| run_batches(runner, &job_channel, events_limit, is_pooled));
-        let _ = result_tx.send(catch_unwind(run_all_batches));
-    };
-    let _in_flight_guard = match pool {
-        Some(pool) => Some(pool.submit(job)),
-        None => {
-            crate::platform::spawn_blocking(job);
-            None
+        has_run_batch = false;
+        // As in the pump, a postponed deadline costs one spurious wake-up instead of a new timer.
+        if let Some(wake_at) = next_wake.map(|deadline| runner.clock.instant_of(deadline))
+            && armed_deadline.is_none_or(|armed_deadline| wake_at < armed_deadline)
+        {
+            sleep.as_mut().reset(wake_at);
+            armed_deadline = Some(wake_at);
         }
-    };
-    let result = tokio::select! {
-        biased;
-        job_result = &mut result_rx => job_result,
-        () = channel.stop_signal.notified() => {
-            let unstarted_runner = lock(&pending_runner).take();
-            if unstarted_runner.is_some() {
-                return None;
-            }
-            result_rx.await
-        }
-    };
-    // A dropped sender means that the runtime is shutting down, and this task with it.
-    Some(result.ok()?.unwrap_or_else(|panic| resume_unwind(panic)))
-}
-
-/// Handles batches until none is left. In the pool it handles only one, because other services are
-/// waiting.
-fn run_batches<A: Algorithm>(
-    mut runner: ServiceRunner<A>,
-    channel: &ServiceChannel<A>,
-    events_limit: usize,
-    is_pooled: bool,
-) -> (ServiceRunner<A>, Duration) {
-    channel.lacks_thread.store(false, SeqCst);
-    let (started_at, mut events) = (runner.clock.now(), Vec::new());
-    while !channel.is_stopping.load(SeqCst) && runner.failure.is_none() {
-        if !run_batch(&mut runner, channel, &mut events, events_limit) || is_pooled {
-            channel.batch_started_ns.store(0, SeqCst);
-            break;
+        tokio::select! {
+            biased;
+            () = channel.service_wakeups.wait() => {}
+            () = sleep.as_mut(), if armed_deadline.is_some() => armed_deadline = None,
         }
     }
-    let elapsed = runner.clock.now().since(started_at);
-    (runner, elapsed)
 }
 
 /// Sleeps until the service is notified, or until `next_wake`.
@@ -443,7 +370,7 @@ fn run_batch<A: Algorithm>(
         return false;
     }
     let event_count = events.len();
-    channel.batch_started_ns.store(now.as_nanos().max(1), SeqCst);
+    channel.activity.started_ns.store(now.as_nanos().max(1), SeqCst);
     // A batch of large commands may take seconds, while the group's writes may be waiting for this
     // node. Report progress after each event, so that the pump resumes reading as soon as there is
     // space.
@@ -467,7 +394,7 @@ fn run_batch<A: Algorithm>(
     channel.queue_requests(runner.requests());
     runner.deliver_responses();
     channel.open_call_count.store(runner.open_call_count(), SeqCst);
-    channel.batch_started_ns.store(0, SeqCst);
+    channel.activity.started_ns.store(0, SeqCst);
     if let Some(first_urgent_at) = first_urgent_at {
         runner.counters.apply_count.add(1);
         runner.counters.apply_ns.add_duration(runner.clock.now().since(first_urgent_at));
