@@ -165,7 +165,13 @@ impl CallAdmission {
         self.window.on_full();
         let source = self.turns.pop_front()?;
         let queue = self.queues.get_mut(&source)?;
-        let HeldCall { call, arrived_at, deadline } = queue.pop_front()?;
+        // In a queue that is far too long, the oldest call is always about to expire, and any delay would
+        // waste it. The newest has time to spare.
+        let wait_max = queue.back()?.deadline.since(now + self.window.time_needed());
+        let is_too_long =
+            self.window.takes_longer(self.held_count, self.held_bytes, wait_max * 3 / 2);
+        let HeldCall { call, arrived_at, deadline } =
+            if is_too_long { queue.pop_back()? } else { queue.pop_front()? };
         self.window.note_timeout(deadline.since(arrived_at));
         if queue.is_empty() {
             self.queues.remove(&source);

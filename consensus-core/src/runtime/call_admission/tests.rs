@@ -247,6 +247,22 @@ fn a_window_that_completes_at_once_is_refilled_in_parts() {
 }
 
 #[test]
+fn only_a_queue_that_is_far_too_long_serves_its_newest_call() {
+    for (held_count, first_id) in [(8, 0), (100, 99)] {
+        let mut admission = CallAdmission::new(BusyWindows::default());
+        // Ten calls per second.
+        admission.on_admitted(Time::ZERO, CallId(0), 0);
+        let now = Time::ZERO + 100 * MS;
+        admission.on_ended(now, CallId(0), true);
+        admission.on_batch_ended(now, 0, MS);
+        for id in 0..held_count {
+            admission.hold(now, queued_call(CallId(id), 0, Bytes::new()), now + SECOND);
+        }
+        assert_eq!(admission.next_call(now).map(|next| next.call.id), Some(CallId(first_id)));
+    }
+}
+
+#[test]
 fn the_latency_of_a_past_outage_rejects_no_calls() {
     let mut admission = CallAdmission::new(BusyWindows::default());
     let mut now = Time::ZERO;

@@ -221,6 +221,12 @@ impl Window {
         if self.latency.is_zero() { PROMPT_LATENCY } else { self.latency + self.allowed_latency }
     }
 
+    /// Whether `count` calls with bodies of `bytes` take longer than `time` at the measured rate.
+    pub(super) fn takes_longer(&self, count: usize, bytes: usize, time: Duration) -> bool {
+        let cost = CALL_COST * count as u64 + bytes as u64;
+        self.rate > 0.0 && cost as f64 > self.rate * time.as_secs_f64()
+    }
+
     /// The latency that a call would probably have if it were admitted now.
     pub(super) const fn latency(&self) -> Duration {
         self.latency
