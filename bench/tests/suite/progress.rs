@@ -78,3 +78,11 @@ progress_tests! {
 fn a_quiesced_follower_catches_up_after_a_transfer_that_it_missed() {
     assert_eq!(three_groups::<Raft>(2066, &Settings::default()).violation, None);
 }
+
+/// Regression: followers left the leader out of their timeouts, because its full links made it the slowest voter.
+#[test]
+fn groups_that_share_a_full_link_keep_their_leaders() {
+    let settings = Settings::default();
+    let outcome = simulate_under_pressure::<MultiPaxos>(91_000_005, &settings, Some(4), &|_| {});
+    assert_eq!(outcome.expect("it has opted in").violation, None);
+}

@@ -3,7 +3,8 @@
 //! Any voter's response may be needed once others have failed, so the slowest reachable voter
 //! normally decides. A replicated log that tolerates several failures leaves out its slowest
 //! voters, as long as the rest still form a majority after one more failure. One distant voter of
-//! five then delays no failover.
+//! five then delays no failover. The leader is never left out: with a full uplink it is the slowest
+//! voter of every follower.
 
 use crate::{Algorithm, Contract, Members, Time, majority};
 use core::{mem, time::Duration};
@@ -36,8 +37,20 @@ impl RoundTripChoice {
     }
 
     /// `round_trips` are those to the other voters that are reachable, in any order. Returns zero if
-    /// there are none.
+    /// there are none. `leader_round_trip` is `None` without a leader, and zero if there is no path to it.
     pub(crate) fn choose(
+        &mut self,
+        now: Time,
+        round_trips: &mut [Duration],
+        voter_count: usize,
+        leader_round_trip: Option<Duration>,
+    ) -> Duration {
+        let has_leader = leader_round_trip.is_some();
+        let needed = self.choose_for_quorum(now, round_trips, voter_count, has_leader);
+        needed.max(leader_round_trip.unwrap_or_default())
+    }
+
+    fn choose_for_quorum(
         &mut self,
         now: Time,
         round_trips: &mut [Duration],
@@ -97,15 +110,26 @@ mod tests {
             (5, &[2, 600, 500, 2], 500),
             (7, &[2, 600, 500, 2, 2, 2], 2),
         ] {
-            let chosen = log_choice().choose(Time::ZERO, &mut durations(millis), voter_count, true);
+            let chosen = log_choice().choose_for_quorum(
+                Time::ZERO,
+                &mut durations(millis),
+                voter_count,
+                true,
+            );
             assert_eq!(chosen.as_millis(), expected_millis, "{millis:?} of {voter_count}");
         }
     }
 
     #[test]
+    fn a_slow_leader_always_counts() {
+        let (round_trips, slowest) = (&mut durations(&[2, 600, 2, 2]), Duration::from_millis(600));
+        assert_eq!(log_choice().choose(Time::ZERO, round_trips, 5, Some(slowest)), slowest);
+    }
+
+    #[test]
     fn every_voter_counts_where_a_majority_is_not_enough() {
         let round_trips = &mut durations(&[2, 600, 2, 2]);
-        let chosen = RoundTripChoice::default().choose(Time::ZERO, round_trips, 5, true);
+        let chosen = RoundTripChoice::default().choose_for_quorum(Time::ZERO, round_trips, 5, true);
         assert_eq!(chosen.as_millis(), 600);
     }
 
@@ -113,10 +137,10 @@ mod tests {
     fn an_election_before_a_slow_voter_has_connected_does_not_make_it_count() {
         let mut choice = log_choice();
         let at = |millis| Time::ZERO + Duration::from_millis(millis);
-        choice.choose(at(0), &mut durations(&[2, 2, 2]), 5, false);
-        choice.choose(at(200), &mut durations(&[2, 2, 2]), 5, false);
-        choice.choose(at(1_900), &mut durations(&[2, 600, 2, 2]), 5, false);
-        let chosen = choice.choose(at(2_700), &mut durations(&[2, 600, 2, 2]), 5, true);
+        choice.choose_for_quorum(at(0), &mut durations(&[2, 2, 2]), 5, false);
+        choice.choose_for_quorum(at(200), &mut durations(&[2, 2, 2]), 5, false);
+        choice.choose_for_quorum(at(1_900), &mut durations(&[2, 600, 2, 2]), 5, false);
+        let chosen = choice.choose_for_quorum(at(2_700), &mut durations(&[2, 600, 2, 2]), 5, true);
         assert_eq!(chosen.as_millis(), 2);
     }
 
@@ -127,7 +151,8 @@ mod tests {
             [(0, false, 2), (1, false, 2), (2, false, 600), (9, true, 600), (70, true, 2)]
         {
             let now = Time::ZERO + Duration::from_secs(seconds);
-            let chosen = choice.choose(now, &mut durations(&[2, 600, 2, 2]), 5, has_leader);
+            let chosen =
+                choice.choose_for_quorum(now, &mut durations(&[2, 600, 2, 2]), 5, has_leader);
             assert_eq!(chosen.as_millis(), expected_millis, "after {seconds} s");
         }
     }

@@ -121,8 +121,8 @@ pub(super) struct TimeoutScaler {
     /// `None` if the group is the only one on its node, or is not a replicated log.
     pub(super) awake_registration: Option<AwakeRegistration>,
     pub(super) round_trip_choice: RoundTripChoice,
-    /// Whether the protocol knew a leader at the last sample.
-    pub(super) has_leader: bool,
+    /// The leader that the protocol knew at the last sample.
+    pub(super) leader: Option<NodeId>,
     paths: Vec<PeerPath>,
     next_sample_at: Time,
     timeout_factor: f64,
@@ -153,7 +153,7 @@ impl TimeoutScaler {
             membership,
             awake_registration: None,
             round_trip_choice: RoundTripChoice::default(),
-            has_leader: false,
+            leader: None,
             paths: Vec::new(),
             next_sample_at: Time::ZERO,
             timeout_factor: 1.0,
@@ -244,13 +244,17 @@ impl TimeoutScaler {
         // If no voter is connected, the last known value is the best estimate.
         let (voter_count, voter_paths) = self.voter_paths();
         let (peer, round_trip) = *voter_paths.iter().max_by_key(|(_, round_trip)| *round_trip)?;
+        let leader_round_trip = self.leader.map(|leader| {
+            let leader_path = voter_paths.iter().find(|(peer, _)| *peer == leader);
+            leader_path.map_or(Duration::ZERO, |(_, round_trip)| *round_trip)
+        });
         let mut voter_round_trips: Vec<_> =
             voter_paths.into_iter().map(|(_, round_trip)| round_trip).collect();
         let needed_round_trip = self.round_trip_choice.choose(
             now,
             &mut voter_round_trips,
             voter_count,
-            self.has_leader,
+            leader_round_trip,
         );
         let max_round_trip = timeouts.round_trip_max();
         let includes_disk_time =

@@ -224,15 +224,18 @@ impl Links {
             now.since(link.last_heard) < ROUND_TRIP_TTL
                 && voters.iter().any(|voter| voter.node == link.peer)
         });
+        let leader_round_trip = protocol.leader().map(|leader| {
+            let leader_link = voter_links.clone().find(|link| link.peer == leader);
+            leader_link.and_then(|link| link.round_trips.iter().copied().min()).unwrap_or_default()
+        });
         let mut round_trips: Vec<_> =
             voter_links.filter_map(|link| link.round_trips.iter().copied().min()).collect();
         // Raft's followers do not hear each other. Voters without a measurement count as near, and
         // the choice falls back on the slow ones if no leader is elected.
         let peer_count = voters.len().saturating_sub(1);
         round_trips.resize(peer_count.max(round_trips.len()), Duration::ZERO);
-        let has_leader = protocol.leader().is_some();
         let round_trip =
-            self.round_trip_choice.choose(now, &mut round_trips, voters.len(), has_leader);
+            self.round_trip_choice.choose(now, &mut round_trips, voters.len(), leader_round_trip);
         let factor = timeouts.stretch(round_trip.min(ROUND_TRIP_MAX));
         self.timeout_factor = (factor > 1.0).then_some(factor);
     }

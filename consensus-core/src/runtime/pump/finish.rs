@@ -75,7 +75,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     fn set_timers(&mut self, now: Time) {
         if self.timeout_scaler.is_due(now) {
             let round_trips = self.outbound.transport.round_trips();
-            self.timeout_scaler.has_leader = self.protocol.leader().is_some();
+            self.timeout_scaler.leader = self.protocol.leader();
             if let Some(timeout_warning) = self.timeout_scaler.measure(now, &round_trips) {
                 warn(&timeout_warning);
             }

@@ -31,9 +31,14 @@ impl Environment {
             .filter_map(|peer| self.network.round_trip(self.now, node_index, peer))
             .collect();
         protocol.set_round_trip(round_trips.iter().copied().max().unwrap_or_default());
-        let has_leader = protocol.leader().is_some();
+        let leader_round_trip = protocol.leader().map(|leader| {
+            let leader_index = self.nodes.iter().position(|node| node.id == leader && node.is_up);
+            let peer = leader_index.filter(|peer| *peer != node_index);
+            peer.and_then(|peer| self.network.round_trip(self.now, node_index, peer))
+                .unwrap_or_default()
+        });
         let choice = &mut adaptive.choices[node_index];
-        let round_trip = choice.choose(now, &mut round_trips, self.nodes.len(), has_leader);
+        let round_trip = choice.choose(now, &mut round_trips, self.nodes.len(), leader_round_trip);
         adaptive.timeouts.stretch(round_trip.min(ROUND_TRIP_MAX))
     }
 }
