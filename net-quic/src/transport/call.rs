@@ -71,6 +71,27 @@ impl ClientRequest {
         Self::Of { group, request: NestedRequest(Box::new(self)) }
     }
 
+    /// Decodes a request and the group that it names, without allocating an envelope.
+    pub(crate) fn decode_addressed(bytes: Bytes) -> Result<(Option<GroupId>, Self), DecodeError> {
+        if bytes.first() != Some(&GROUP_REQUEST_TAG) {
+            return Ok((None, Self::decode(bytes)?));
+        }
+        let mut input = Decoder::new(bytes);
+        input.byte("kind")?;
+        Ok((Some(GroupId::take(&mut input)?), Self::take_nested(&mut input)?))
+    }
+
+    fn take_nested(input: &mut Decoder) -> Result<Self, DecodeError> {
+        let bytes = input.rest();
+        // Reject deeper nesting before decoding: one frame could hold millions of levels and
+        // overflow the stack.
+        if bytes.first() == Some(&GROUP_REQUEST_TAG) {
+            let description = "a group's request";
+            return Err(DecodeError::OutOfRange { what: description });
+        }
+        Self::decode(bytes)
+    }
+
     fn without_group(&mut self) -> &mut Self {
         match self {
             Self::Of { request, .. } => &mut request.0,
@@ -122,14 +143,7 @@ impl Field for NestedRequest {
     }
 
     fn take(input: &mut Decoder) -> Result<Self, DecodeError> {
-        let bytes = input.rest();
-        // Reject deeper nesting before decoding: one frame could hold millions of levels and
-        // overflow the stack.
-        if bytes.first() == Some(&GROUP_REQUEST_TAG) {
-            let description = "a group's request";
-            return Err(DecodeError::OutOfRange { what: description });
-        }
-        ClientRequest::decode(bytes).map(|request| Self(Box::new(request)))
+        ClientRequest::take_nested(input).map(|request| Self(Box::new(request)))
     }
 }
 

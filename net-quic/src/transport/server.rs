@@ -14,7 +14,7 @@ use crate::transport::timing::ClientClock;
 use bytes::Bytes;
 use consensus_core::platform;
 use consensus_core::{
-    ClientId, Epoch, Field, GroupId, Index, NodeId, Sequence, Wire,
+    ClientId, Epoch, Field, GroupId, Index, NodeId, Sequence,
     contract::replicated_log::{Manifest, SnapshotId},
     runtime::{CallOptions, Watch},
     service::{Answer, Manage, Refusal, checksum},
@@ -91,6 +91,9 @@ pub trait Gateway: Send + Sync + 'static {
 const NO_BACKUPS: &str = "this node keeps nothing that could be backed up";
 
 type BoxedFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// A request, and the group that it names.
+type AddressedRequest = (Option<GroupId>, ClientRequest);
 
 /// A type-erased gateway.
 pub(crate) trait Serve: Send + Sync + 'static {
@@ -195,7 +198,7 @@ impl<G: Gateway> Serve for Service<G> {
         request: ClientRequest,
         options: CallOptions,
     ) -> Dispatch {
-        match dispatch_request(&*self, shared, role, request, options) {
+        match dispatch_request(&*self, shared, role, (None, request), options) {
             Dispatch::Pending(id, pending_request) => {
                 let pending_response =
                     async move { handle_request(&self.gateway, id, pending_request).await };
@@ -247,7 +250,7 @@ async fn serve<G: Gateway>(
     let age_timer = sleep(connection_age.saturating_add(connection_age / 4));
     tokio::pin!(age_timer);
     // Requests read but not yet started: one read may yield more than the call limit allows.
-    let mut requests = Vec::<ClientRequest>::new().into_iter();
+    let mut requests = Vec::<AddressedRequest>::new().into_iter();
     let mut read_at = Instant::now();
     let mut client_clock = ClientClock::default();
     let mut has_responded = false;
@@ -264,16 +267,12 @@ async fn serve<G: Gateway>(
             }
         }
         while calls_in_flight.len() < shared.limits.calls && response_writer.has_room() {
-            let Some(mut request) = requests.next() else {
+            let Some((group, mut request)) = requests.next() else {
                 break;
             };
             let mut options = CallOptions::default().with_source(source);
             options.deadline =
                 request.take_timing().map(|timing| client_clock.deadline(read_at, timing));
-            let group = match &request {
-                ClientRequest::Of { group, .. } => Some(*group),
-                _ => None,
-            };
             if let Some(group) = group
                 && !watched_groups.contains(&group)
                 && let Some(watch) = shared.service_of(group).and_then(|service| service.watch())
@@ -281,6 +280,7 @@ async fn serve<G: Gateway>(
                 watched_groups.insert(group);
                 leader_changes.push(next_leader(group, watch.led(), None));
             }
+            let request = (group, request);
             // Per-group accounting is needed only on a multi-group node.
             let group = service.is_host.then(|| group.unwrap_or_default());
             let free_slots = shared.limits.calls - calls_in_flight.len();
@@ -409,13 +409,10 @@ fn dispatch_request<G: Gateway>(
     service: &Service<G>,
     shared: &Shared,
     role: Role,
-    request: ClientRequest,
+    (group, request): AddressedRequest,
     options: CallOptions,
 ) -> Dispatch {
-    let (group, request) = match request {
-        ClientRequest::Of { group, request } => (group, *request.0),
-        request => (GroupId::default(), request),
-    };
+    let group = group.unwrap_or_default();
     // Dispatch to the addressed group's service. Such a service has a `watch`, and never dispatches
     // further.
     let needs_routing = service.is_host || group != GroupId::default();
@@ -564,11 +561,11 @@ async fn handle_operator_request(
 /// Returns all requests that have arrived, waiting for at least one. Cancel safe.
 async fn read_requests(
     frames: &mut FrameReader,
-) -> Result<Option<Vec<ClientRequest>>, CloseReason> {
+) -> Result<Option<Vec<AddressedRequest>>, CloseReason> {
     loop {
         let mut requests = Vec::new();
         while let Some(frame) = frames.next()? {
-            let request = ClientRequest::decode(frame);
+            let request = ClientRequest::decode_addressed(frame);
             let undecodable = |error: consensus_core::DecodeError| {
                 CloseReason::new(Counter::Undecodable, error.to_string())
             };
