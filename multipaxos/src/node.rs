@@ -108,6 +108,8 @@ pub struct MultiPaxos {
     pub(crate) heartbeats: HeartbeatState,
     /// Idle rounds after which a leader offers to quiesce. `None` disables quiescence.
     pub(crate) quiesce_after_rounds: Option<u8>,
+    /// This node should win the first election. Cleared once it has promised or knows a leader.
+    pub(crate) campaigns_first: bool,
     /// On a quiesced follower: the newest round whose offer it accepted.
     pub(crate) quiesced_round: Option<u64>,
 }
@@ -143,6 +145,8 @@ impl Protocol for MultiPaxos {
                 self.heartbeats.candidate.on_unreachable(node);
                 self.catch_up.stop_waiting_for(node);
                 self.on_unreachable(node, effects);
+                // A host also reports a peer that has just started.
+                self.greet_if_first(node, effects);
             }
             Input::Reclaim(before_lsn) => self.on_reclaim(before_lsn, effects),
         }
@@ -173,6 +177,10 @@ impl Protocol for MultiPaxos {
 
     fn may_rest(&mut self, idle_rounds: u8) {
         self.quiesce_after_rounds = Some(idle_rounds);
+    }
+
+    fn set_first_leader(&mut self, node: NodeId) {
+        self.campaigns_first = node == self.config.node && self.config.options.elections;
     }
 
     fn status(&self) -> Status {
@@ -231,7 +239,8 @@ impl MultiPaxos {
             }
             Message::Alive { round, promised, leader, chosen } => {
                 let response = HeartbeatResponse::decode(round);
-                self.on_alive(from, response, (promised, leader), chosen, effects)
+                self.on_alive(from, response, (promised, leader), chosen, effects);
+                self.campaign_if_first(now, effects);
             }
             Message::Fetch { after, through } => {
                 let is_page_missing =

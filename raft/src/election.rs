@@ -25,6 +25,7 @@ impl Raft {
             effects.emit(Event::Restore(Box::new(manifest.clone())));
         }
         self.reset_election_timeout(effects);
+        self.campaign_if_first(effects);
     }
 
     /// The record that a leader's messages depend on: its term, which is already durable.
@@ -155,6 +156,7 @@ impl Raft {
             self.term,
             self.vote,
         );
+        self.end_first_campaign();
         if term > self.term {
             // A match with the previous leader's log says nothing about the next leader's.
             self.verified_index = Index::ZERO;
@@ -537,6 +539,9 @@ impl Raft {
     /// former leader's application learns only that it no longer leads.
     fn report_leader_change(&mut self, effects: &mut Effects<Self>) {
         self.reject_forwarded_reads(effects);
+        if self.leader.is_some() {
+            self.end_first_campaign();
+        }
         let node = self.config.node;
         let (term, leader) = match self.reported_leader {
             _ if self.leader.is_some() || self.term_record.is_durable() => (self.term, self.leader),

@@ -137,6 +137,7 @@ pub struct Raft {
     pub(crate) wal_positions: IgnoredInEq<crate::extensions::reclaim::WalPositions>,
     /// Idle heartbeats after which a leader offers to quiesce. `None` disables quiescence.
     pub(crate) quiesce_after_heartbeats: Option<u8>,
+    pub(crate) first_election: Option<crate::extensions::first_leader::FirstElection>,
     /// On a quiesced follower: the newest round whose offer it accepted.
     pub(crate) quiesced_round: Option<u64>,
     #[cfg(feature = "faults")]
@@ -204,6 +205,7 @@ impl Protocol for Raft {
     #[inline]
     fn flush(&mut self, now: Time, effects: &mut Effects<Self>) {
         self.log.eviction().begin_flush();
+        self.yield_to_first_leader(effects);
         match &self.role {
             Role::Leader(_) => self.flush_leader(now, effects),
             Role::Follower => self.flush_follower(effects),
@@ -223,6 +225,10 @@ impl Protocol for Raft {
 
     fn may_rest(&mut self, idle_heartbeats: u8) {
         self.quiesce_after_heartbeats = Some(idle_heartbeats);
+    }
+
+    fn set_first_leader(&mut self, node: NodeId) {
+        self.first_election = self.first_election_part(node);
     }
 
     fn status(&self) -> Status {
@@ -260,6 +266,7 @@ impl Raft {
         if self.quiesce_after_heartbeats.is_some() {
             self.unquiesce_on_message(now, from, &message, effects);
         }
+        self.note_peer();
         if !self.accepts_term(from, &message, effects) {
             return;
         }

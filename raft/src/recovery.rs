@@ -160,6 +160,7 @@ impl Recovery {
             stalled_write: None,
             wal_positions: IgnoredInEq(self.wal_positions),
             quiesce_after_heartbeats: None,
+            first_election: None,
             quiesced_round: None,
             #[cfg(feature = "faults")]
             quiesces_without_consent: false,

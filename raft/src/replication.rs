@@ -540,6 +540,9 @@ impl Raft {
         if self.quiesce_after_heartbeats.is_some() {
             self.unquiesce_on_unreachable(now, node, effects);
         }
+        // A host also reports a peer that has just started.
+        self.note_peer();
+        self.campaign_if_first(effects);
     }
 
     /// Handles a failed snapshot transfer to `node`.

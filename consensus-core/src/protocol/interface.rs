@@ -79,6 +79,16 @@ pub trait Protocol: Sized {
         let _ = idle_heartbeats;
     }
 
+    /// Names the node that should lead if the group has no leader after this start. That node
+    /// campaigns as soon as the driver reports that a peer has started (see [`may_rest`](Self::may_rest)),
+    /// and the others give it one timeout from their first contact with a peer. This affects only timing.
+    ///
+    /// Call this between `may_rest` and [`Input::Start`], with the same node on every
+    /// member. The default implementation does nothing.
+    fn set_first_leader(&mut self, node: NodeId) {
+        let _ = node;
+    }
+
     /// For a protocol that keeps whole copies of a state in its log: from now on, new copies may take
     /// `room_bytes` in total. With `rewrite_before`, the protocol should also copy what it needs of
     /// the records before that one, oldest first and as far as the room allows, and release them.

@@ -55,11 +55,7 @@ pub fn start_among<A: Runnable, T: Transport<A::Message>>(
     idle_heartbeats: Option<u8>,
     awake_groups: &AwakeGroups,
 ) -> Result<Running<A>, NodeError> {
-    let context = Context {
-        among: Some(awake_groups),
-        rests_after: idle_heartbeats,
-        own_disk: None,
-        records: None,
-    };
+    let context =
+        Context { among: Some(awake_groups), rests_after: idle_heartbeats, ..Context::default() };
     start_on(parts, service, snapshots, &context)
 }

@@ -157,6 +157,8 @@ pub struct Context<'a> {
     /// The protocol may quiesce after this many idle heartbeats. The transport must meet the
     /// requirements of [`Protocol::may_rest`](crate::Protocol::may_rest).
     pub rests_after: Option<u8>,
+    /// See [`Protocol::set_first_leader`](crate::Protocol::set_first_leader).
+    pub first_leader: Option<NodeId>,
     /// The node's disk. A driver that readmits nodes must give it, and must filter messages with
     /// [`admit`](crate::admission::admit) and [`Running::rosters`].
     pub own_disk: Option<OwnDisk>,
@@ -201,11 +203,14 @@ pub fn start_on<A: Runnable, T: Transport<A::Message>>(
     let recovered_records = GroupRecords::from(parts.recovered);
     let records = context.records.unwrap_or(&recovered_records);
     let (mut protocol, last_lsn) =
-        recover::<A>(config, parts.boot, records, entry_reader.bytes_max())?;
+        recover::<A>(config, parts.boot, records, entry_reader.recovery_bytes_max(records))?;
     let (durable_lsn, log_memory_limit) =
         (parts.durable.max(last_lsn.unwrap_or_default()), entry_reader.memory_limit.clone());
     if let Some(idle_heartbeats) = context.rests_after {
         protocol.may_rest(idle_heartbeats);
+    }
+    if let Some(first_leader) = context.first_leader {
+        protocol.set_first_leader(first_leader);
     }
     if let Some(disk) = context.own_disk {
         protocol.set_own_disk(disk);

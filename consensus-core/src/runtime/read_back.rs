@@ -55,6 +55,15 @@ impl EntryReader {
             None => usize::MAX,
         }
     }
+
+    /// The limit while `records` are replayed. The node's own limit is set only after its start, and
+    /// the state is restored meanwhile, so entries that are on the disk stay there until they are applied.
+    pub(super) fn recovery_bytes_max(&self, records: &GroupRecords) -> usize {
+        match self.reader.is_some() && records.is_on_disk() {
+            true => LOG_MEMORY_BYTES_MIN,
+            false => self.bytes_max(),
+        }
+    }
 }
 
 fn decode<A: Algorithm>(record: Recovered) -> Result<A::Record, NodeError> {

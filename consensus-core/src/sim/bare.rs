@@ -83,6 +83,11 @@ impl<P: Protocol> Bare<P> {
         &self.node(node).protocol
     }
 
+    /// A node's protocol, for the settings that a driver applies before the start.
+    pub fn protocol_mut(&mut self, node: NodeId) -> &mut P {
+        &mut self.node(node).protocol
+    }
+
     /// The newest record that a node has written.
     #[must_use]
     pub fn durable(&mut self, node: NodeId) -> Lsn {

@@ -26,7 +26,7 @@ pub use memory::MemoryDisk;
 pub use records::{GroupRecords, RecordReader};
 #[cfg(feature = "wal")]
 #[doc(hidden)]
-pub use replace::{install_file, replace_file};
+pub use replace::{install_file, replace_file, stage_file};
 
 use crate::{GroupId, Lsn, wire::Splices};
 use alloc::{string::String, sync::Arc, vec::Vec};

@@ -29,9 +29,14 @@ impl Files<'_> {
         target: &Path,
         bytes: &[u8],
     ) -> Result<(), Failure> {
+        self.stage(temp_path, target, bytes)?;
+        self.sync_name(target)
+    }
+
+    fn stage(self, temp_path: &Path, target: &Path, bytes: &[u8]) -> Result<(), Failure> {
         let create_result = self.create(temp_path).map_err(failed_at(Step::Create));
         let result = create_result.and_then(|file| self.publish(&*file, temp_path, target, bytes));
-        if matches!(result, Err((step, _)) if !matches!(step, Step::SyncDir)) {
+        if result.is_err() {
             // If this fails too, the next replacement overwrites the temporary file.
             let _ = self.remove(temp_path);
         }
@@ -47,7 +52,10 @@ impl Files<'_> {
     ) -> Result<(), Failure> {
         write_all(file, bytes, 0).map_err(failed_at(Step::Write))?;
         file.sync().map_err(failed_at(Step::Sync))?;
-        self.rename(temp_path, target).map_err(failed_at(Step::Rename))?;
+        self.rename(temp_path, target).map_err(failed_at(Step::Rename))
+    }
+
+    fn sync_name(self, target: &Path) -> Result<(), Failure> {
         let sync_result = self.sync_parent(target, false);
         sync_result.map_err(|(_, error)| (Step::SyncDir, error))
     }
@@ -75,6 +83,20 @@ pub fn replace_file(
     result.map_err(|(_, error)| error)
 }
 
+/// Like [`replace_file`], but a crash may bring the old file back until the caller has synced the
+/// directory. Several files can share that sync. Feature `wal`.
+///
+/// # Errors
+/// Any I/O error.
+pub fn stage_file(
+    file_system: &dyn FileSystem,
+    temp_path: &Path,
+    target: &Path,
+    bytes: &[u8],
+) -> io::Result<()> {
+    Files(file_system).stage(temp_path, target, bytes).map_err(|(_, error)| error)
+}
+
 /// Replaces an operator's file, such as a key, which may be on a file system that cannot sync
 /// directories. The caller has created `file` at `temp_path` with the right owner and mode.
 /// Feature `wal`.
@@ -82,7 +104,9 @@ pub fn replace_file(
 /// # Errors
 /// Any I/O error. The temporary file is then left to the caller.
 pub fn install_file(file: File, temp_path: &Path, target: &Path, bytes: &[u8]) -> io::Result<()> {
-    let result = Files(&RealFileSystem).publish(&RealFile(file), temp_path, target, bytes);
+    let files = Files(&RealFileSystem);
+    let result = files.publish(&RealFile(file), temp_path, target, bytes);
+    let result = result.and_then(|()| files.sync_name(target));
     result.or_else(|(step, error)| match (step, error.kind()) {
         (Step::SyncDir, ErrorKind::Unsupported) => Ok(()),
         // A directory that is writable but not readable cannot be opened for a sync of its own.

@@ -235,6 +235,12 @@ impl HeartbeatState {
         other_leaders.max().unwrap_or_default()
     }
 
+    /// Whether every peer has responded recently, and none has reported a leader.
+    pub(crate) fn all_peers_lack_leader(&self) -> bool {
+        let lacks_leader = |status: &&PeerStatus| status.leader_ballot == Ballot::ZERO;
+        self.responsive_peers().filter(lacks_leader).count() == self.peers.len()
+    }
+
     /// Whether the owner of `ballot` has itself recently reported that it leads.
     pub(crate) fn confirmed_by_leader(&self, ballot: Ballot) -> bool {
         self.responsive_peers()
@@ -525,7 +531,9 @@ impl MultiPaxos {
                 effects.cancel_timer(Timer::Campaign);
             }
         } else if !core::mem::replace(&mut self.heartbeats.campaign_timer_set, true) {
-            effects.set_timer(Timer::Campaign, self.config.options.campaign.clone());
+            let (delay_min, delay_max) = self.config.options.campaign.clone().into_inner();
+            let delay_max = if self.campaigns_first { delay_min } else { delay_max };
+            effects.set_timer(Timer::Campaign, delay_min..=delay_max);
         }
     }
 
@@ -595,6 +603,7 @@ impl MultiPaxos {
             return;
         }
         self.reported_leader = Some((epoch, leader));
+        self.campaigns_first &= leader.is_none();
         let event = Event::LeaderChanged { epoch: epoch.into(), leader };
         // Wait for the disk: the application must not treat a node with a hung disk as the leader.
         match leader {

@@ -46,9 +46,7 @@ pub fn stored_application(data_dir: &Path, group: GroupId) -> Result<Option<Stri
 
 /// Records the application in the directory of a restored group.
 pub(crate) fn record(group_dir: &Path, name: &str) -> Result<(), StartError> {
-    permanent::store(
-        &DataDirectory::on_real_file_system(group_dir),
-        &application_settings(name),
-        false,
-    )
+    let directory = DataDirectory::on_real_file_system(group_dir);
+    permanent::store(&directory, &application_settings(name), false)?;
+    directory.sync()
 }

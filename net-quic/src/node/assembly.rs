@@ -136,6 +136,7 @@ pub(super) struct Assembly {
     pub(super) own_disk: OwnDisk,
     pub(super) members: Members,
     pub(super) options: runtime::Options,
+    pub(super) first_leader: Option<NodeId>,
     pub(super) records: GroupRecords,
     pub(super) durable_lsn: Lsn,
     pub(super) disk: Box<dyn Disk>,
@@ -223,6 +224,7 @@ impl Assembly {
             Tenancy::Shared => HOSTED_QUIESCE_AFTER_HEARTBEATS,
         });
         context.among = tenancy.is_shared().then_some(&awake_groups);
+        context.first_leader = self.first_leader;
         context.own_disk = Some(self.own_disk);
         context.records = Some(&self.records);
         let runtime_node = runtime::start_on::<A, _>(parts, service, snapshots, &context)?;

@@ -5,7 +5,10 @@ use super::{
     directory::{DataDirectory, map_io_error, replace_file},
 };
 use bytes::Bytes;
-use consensus_core::{Wire, storage::wal::FileSystem};
+use consensus_core::{
+    Wire,
+    storage::{stage_file, wal::FileSystem},
+};
 use ring::digest::{SHA256, digest};
 use std::{
     io::{self, ErrorKind},
@@ -47,13 +50,23 @@ impl CheckedFile {
 
     /// Replaces the file atomically and durably. Blocks on the disk.
     pub(super) fn write(&self, directory: &DataDirectory, content: &impl Wire) -> io::Result<()> {
-        let mut bytes = Vec::new();
-        content.encode(&mut bytes);
-        let checksum = digest(&SHA256, &bytes);
-        bytes.extend_from_slice(&checksum.as_ref()[..CHECKSUM_BYTES]);
-        let temp_name = format!("{}.new", self.name);
+        let (temp_name, bytes) = (format!("{}.new", self.name), encode_with_checksum(content));
         replace_file(&*directory.files, &directory.dir, (self.name, &temp_name), &bytes)
     }
+
+    /// Like [`write`](Self::write), but the caller syncs the directory.
+    pub(super) fn stage(&self, directory: &DataDirectory, content: &impl Wire) -> io::Result<()> {
+        let (path, bytes) = (directory.dir.join(self.name), encode_with_checksum(content));
+        stage_file(&*directory.files, &path.with_extension("new"), &path, &bytes)
+    }
+}
+
+fn encode_with_checksum(content: &impl Wire) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    content.encode(&mut bytes);
+    let checksum = digest(&SHA256, &bytes);
+    bytes.extend_from_slice(&checksum.as_ref()[..CHECKSUM_BYTES]);
+    bytes
 }
 
 /// Whether a write has failed for lack of space.

@@ -12,7 +12,7 @@
 //!   7/founding      as for group 0; remains as a tombstone when group 7 is removed
 //!   7/sessions      session limit of group 7
 //!   7/joined
-//!   7/snapshots/
+//!   7/snapshots/    from the first snapshot on
 //! ```
 
 use super::{Durability, GROUP_ZERO, SNAPSHOTS_DIR, StartError, joins, session_limit};
@@ -30,7 +30,10 @@ use std::{
     collections::BTreeSet,
     io::{self, ErrorKind},
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
 };
 
 /// The subdirectory of the data directory that holds a host's groups.
@@ -99,26 +102,41 @@ impl DataDirectory {
 
     /// Creates the directory if it is missing, and syncs its parent.
     pub(super) fn create_if_missing(&self) -> Result<(), StartError> {
+        match (self.create_unsynced()?, self.dir.parent()) {
+            (true, Some(parent)) => {
+                self.files.sync_dir(parent).map_err(map_io_error("sync", parent))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Creates the directory if it is missing, and returns whether it was.
+    pub(super) fn create_unsynced(&self) -> Result<bool, StartError> {
         match self.files.list(&self.dir) {
-            Ok(_) => return Ok(()),
+            Ok(_) => return Ok(false),
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(map_io_error("list", &self.dir)(error)),
         }
-        let create_result = self.files.create_dir(&self.dir);
-        create_result.map_err(map_io_error("create", &self.dir))?;
-        if let Some(parent) = self.dir.parent() {
-            let sync_result = self.files.sync_dir(parent);
-            sync_result.map_err(map_io_error("sync", parent))?;
-        }
-        Ok(())
+        self.files.create_dir(&self.dir).map_err(map_io_error("create", &self.dir))?;
+        Ok(true)
     }
 
+    /// Makes the directory's entries durable.
+    pub(super) fn sync(&self) -> Result<(), StartError> {
+        self.files.sync_dir(&self.dir).map_err(map_io_error("sync", &self.dir))
+    }
+
+    /// Many groups of a host never take a snapshot, so only group 0 gets its directory at once.
     pub(super) fn open_snapshot_store(
         &self,
         cluster: ClusterId,
+        group: GroupId,
     ) -> Result<SnapshotStore, StartError> {
-        let dir = self.dir.join(SNAPSHOTS_DIR);
-        Ok(SnapshotStore::open(Arc::clone(&self.files), &dir, cluster)?)
+        let (files, dir) = (Arc::clone(&self.files), self.dir.join(SNAPSHOTS_DIR));
+        Ok(match group {
+            GROUP_ZERO => SnapshotStore::open(files, &dir, cluster)?,
+            _ => SnapshotStore::open_lazily(files, &dir, cluster)?,
+        })
     }
 
     /// Reads the `founding` files of a host's groups. That of a removed group holds only an LSN.
@@ -245,6 +263,32 @@ impl DataDirectory {
     }
 }
 
+/// Lets threads that create entries in one directory share its syncs.
+#[derive(Default)]
+pub(super) struct SharedSync {
+    change_count: AtomicU64,
+    /// The changes that the last sync has covered. Locked during a sync.
+    synced_count: Mutex<u64>,
+}
+
+impl SharedSync {
+    /// Call this after a change. Returns the ticket for [`sync`](Self::sync).
+    pub(super) fn note_change(&self) -> u64 {
+        self.change_count.fetch_add(1, SeqCst) + 1
+    }
+
+    /// Syncs `directory`, unless a sync has begun and succeeded since the change with this `ticket`.
+    pub(super) fn sync(&self, directory: &DataDirectory, ticket: u64) -> Result<(), StartError> {
+        let mut synced_count = self.synced_count.lock().unwrap_or_else(PoisonError::into_inner);
+        if *synced_count < ticket {
+            let change_count = self.change_count.load(SeqCst);
+            directory.sync()?;
+            *synced_count = change_count;
+        }
+        Ok(())
+    }
+}
+
 /// Atomically and durably replaces the file `name` in `dir`, by way of the file `temp_name`.
 pub(super) fn replace_file(
     files: &dyn FileSystem,
@@ -265,5 +309,24 @@ pub(super) fn initial_members(bootstrap_record: &Founding) -> Option<Vec<NodeId>
     match &bootstrap_record.founders {
         Founders::Nodes(nodes) => Some(nodes.iter().copied().collect()),
         Founders::Unknown | Founders::InLog => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A sync of the missing directory fails, which shows whether one was attempted.
+    #[test]
+    fn a_shared_sync_covers_exactly_the_changes_before_it() {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let directory = DataDirectory::on_real_file_system(temp_dir.path());
+        let (missing, shared_sync) = (directory.subdirectory("missing"), SharedSync::default());
+        let [first_ticket, second_ticket] = [(); 2].map(|()| shared_sync.note_change());
+        assert!(shared_sync.sync(&missing, first_ticket).is_err());
+        assert!(shared_sync.sync(&missing, second_ticket).is_err(), "a failure covers nothing");
+        shared_sync.sync(&directory, first_ticket).unwrap();
+        assert!(shared_sync.sync(&missing, second_ticket).is_ok());
+        assert!(shared_sync.sync(&missing, shared_sync.note_change()).is_err());
     }
 }

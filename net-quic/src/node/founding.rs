@@ -215,12 +215,16 @@ impl BootstrapFile {
 
     /// Writes the file if its content has changed. Blocks on the disk.
     pub(super) fn write(&mut self, bootstrap_record: Founding) -> Result<(), StartError> {
-        if bootstrap_record != self.record {
+        if self.differs_from(&bootstrap_record) {
             let result = bootstrap_record.write(&*self.files, &self.dir);
             result.map_err(|source| write_error(&self.dir, source))?;
             self.record = bootstrap_record;
         }
         Ok(())
+    }
+
+    pub(super) fn differs_from(&self, bootstrap_record: &Founding) -> bool {
+        *bootstrap_record != self.record
     }
 
     /// Records those of `disks` that belong to initial members whose disk is not known yet. Blocks

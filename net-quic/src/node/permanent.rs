@@ -78,7 +78,8 @@ pub(super) fn check(
     }
 }
 
-/// Like [`check`], and then stores the permanent ones among `settings`.
+/// Like [`check`], and then stores the permanent ones among `settings`. Unless the replica
+/// `has_records`, the caller must sync the directory before the first record.
 pub(super) fn store(
     directory: &DataDirectory,
     settings: &SettingValues,
@@ -96,8 +97,12 @@ pub(super) fn store(
     if stored_settings == permanent_settings {
         return Ok(());
     }
-    let values = permanent_settings.into_iter().collect();
-    match SETTINGS_FILE.write(directory, &StoredRecord::Settings { values }) {
+    let record = StoredRecord::Settings { values: permanent_settings.into_iter().collect() };
+    let write_result = match has_records {
+        true => SETTINGS_FILE.write(directory, &record),
+        false => SETTINGS_FILE.stage(directory, &record),
+    };
+    match write_result {
         // An upgraded node must start in order to free space. Its next start tries again.
         Err(error) if is_disk_full(&error) && has_records => Ok(()),
         result => result.map_err(map_io_error("write", &directory.dir.join(SETTINGS_FILE.name))),

@@ -1,5 +1,6 @@
 //! What a production system needs beyond the paper's core algorithm.
 
+pub(crate) mod first_leader;
 pub(crate) mod identity;
 pub(crate) mod membership;
 pub(crate) mod quiescence;

@@ -16,6 +16,7 @@
 //! leader stickiness does, so its next read needs a heartbeat round.
 
 use crate::{
+    extensions::first_leader::FirstElection,
     flow::progress::Progress,
     message::{HeartbeatResponse, Message, UNPROMPTED_ROUND},
     node::{Raft, Role, Timer},
@@ -280,8 +281,10 @@ impl Raft {
     /// How long after [`Timer::Quiet`] the election timer fires.
     pub(crate) fn election_delay(&self) -> RangeInclusive<Duration> {
         let timeout_range = &self.config.election_timeout;
-        if self.quiesced_round.is_some() {
+        if self.quiesced_round.is_some() || self.first_election == Some(FirstElection::AwaitsPeer) {
             CHECK
+        } else if self.first_election == Some(FirstElection::Campaigns) {
+            Duration::ZERO..=Duration::ZERO
         } else {
             Duration::ZERO..=(*timeout_range.end() - *timeout_range.start())
         }

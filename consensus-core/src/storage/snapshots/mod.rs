@@ -46,12 +46,13 @@ use std::{
     borrow::ToOwned,
     boxed::Box,
     format,
+    io::ErrorKind,
     panic::resume_unwind,
     path::{Path, PathBuf},
     string::{String, ToString},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     vec::Vec,
 };
@@ -84,6 +85,10 @@ const VERIFIED_ON_OPEN_BYTES_MAX: u64 = 4 << 20;
 pub struct SnapshotStore {
     files: Arc<dyn FileSystem>,
     dir: PathBuf,
+    /// Whether the directory existed before this store was opened.
+    dir_existed: bool,
+    /// Whether this store has synced the directory and its parent.
+    is_dir_synced: AtomicBool,
     cluster: ClusterId,
     /// Makes the names of this store's temporary files unique within the process.
     store_number: u64,
@@ -156,7 +161,8 @@ impl core::fmt::Debug for SnapshotStore {
 
 impl SnapshotStore {
     /// Opens the directory, creating it if necessary. Deletes incomplete files and verifies the
-    /// small ones.
+    /// small ones. Syncs nothing, because a host opens thousands of stores: a snapshot that the log
+    /// refers to is already durable, and any other becomes so when it is next stored or received.
     ///
     /// # Errors
     /// On an I/O error. A corrupt file is not an error until it is needed.
@@ -165,18 +171,36 @@ impl SnapshotStore {
         dir: &Path,
         cluster: ClusterId,
     ) -> Result<Self, SnapshotError> {
-        let dir_existed = Files(&*files).list(dir).is_ok();
-        Files(&*files).create_dir(dir).map_err(io_error("create", dir))?;
+        let store = Self::open_lazily(files, dir, cluster)?;
+        store.create_dir()?;
+        Ok(store)
+    }
+
+    /// Like [`open`](Self::open), but creates a missing directory only for the first snapshot.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub fn open_lazily(
+        files: Arc<dyn FileSystem>,
+        dir: &Path,
+        cluster: ClusterId,
+    ) -> Result<Self, SnapshotError> {
+        let (dir_existed, names) = match Files(&*files).list(dir) {
+            Err(error) if error.kind() == ErrorKind::NotFound => (false, Vec::new()),
+            list_result => (true, list_result.map_err(io_error("list", dir))?),
+        };
         let store = Self {
             files,
             dir: dir.to_owned(),
+            dir_existed,
+            is_dir_synced: AtomicBool::new(false),
             cluster,
             store_number: next_store_number(),
             snapshots: Mutex::default(),
             failed_deletions: FailedDeletions::default(),
             retainers: Arc::default(),
         };
-        for name in store.files().list(dir).map_err(io_error("list", dir))? {
+        for name in names {
             let path = dir.join(&name);
             match name.rsplit_once('.') {
                 Some((_, WRITING_EXTENSION | INCOMING_EXTENSION)) => store.delete_incomplete(&path),
@@ -188,11 +212,25 @@ impl SnapshotStore {
                 _ => {}
             }
         }
-        // Make both the directory's entries and the directory itself durable.
-        store.files().sync_dir(dir).map_err(io_error("sync", dir))?;
-        let sync_result = store.files().sync_parent(dir, dir_existed);
-        sync_result.map_err(|(parent, error)| io_error("sync", &parent)(error))?;
         Ok(store)
+    }
+
+    fn create_dir(&self) -> Result<(), SnapshotError> {
+        if self.dir_existed || self.is_dir_synced.load(Relaxed) {
+            return Ok(());
+        }
+        self.files().create_dir(&self.dir).map_err(io_error("create", &self.dir))
+    }
+
+    /// Makes the directory's entries durable, and at the first call the directory itself.
+    fn sync_dir(&self) -> Result<(), SnapshotError> {
+        self.files().sync_dir(&self.dir).map_err(io_error("sync", &self.dir))?;
+        if !self.is_dir_synced.load(Relaxed) {
+            let sync_result = self.files().sync_parent(&self.dir, self.dir_existed);
+            sync_result.map_err(|(parent, error)| io_error("sync", &parent)(error))?;
+            self.is_dir_synced.store(true, Relaxed);
+        }
+        Ok(())
     }
 
     fn files(&self) -> Files<'_> {
@@ -238,6 +276,7 @@ impl SnapshotStore {
     }
 
     fn create(&self, path: &Path) -> Result<Box<dyn LogFile>, SnapshotError> {
+        self.create_dir()?;
         self.failed_deletions.retry(self.files());
         self.failed_deletions.cancel(path);
         self.files().create(path).map_err(io_error("create", path))
@@ -268,6 +307,10 @@ impl SnapshotStore {
     fn claim_intact(&self, id: SnapshotId, origin: Origin) -> Option<Manifest> {
         if self.is_unverified(id) {
             self.verify_again(id).ok()?;
+        }
+        // An earlier process may have ended between the rename and the sync.
+        if !self.is_dir_synced.load(Relaxed) && self.lock().contains_key(&id) {
+            self.sync_dir().ok()?;
         }
         let mut snapshots = self.lock();
         let stored = snapshots.get_mut(&id)?;
@@ -337,7 +380,7 @@ impl SnapshotStore {
         let path = self.dir.join(file_name(manifest, COMPLETE_EXTENSION));
         self.failed_deletions.cancel(&path);
         self.files().rename(temp_path, &path).map_err(io_error("rename", temp_path))?;
-        self.files().sync_dir(&self.dir).map_err(io_error("sync", &self.dir))?;
+        self.sync_dir()?;
         let index_and_id = (manifest.index, manifest.id);
         self.register(index_and_id, path, Ok(manifest.clone()), true, origin);
         Ok(())

@@ -18,7 +18,7 @@ use std::{future::poll_fn, io, net::SocketAddr, pin::Pin, task::Poll};
 
 /// Number of groups that start concurrently. A first start waits for several syncs, which the disk
 /// can batch, but each start occupies a thread.
-const CONCURRENT_STARTS: usize = 16;
+const CONCURRENT_STARTS: usize = 64;
 
 /// All replicas of a node; at least one.
 pub struct Replicas<A: Runnable> {
@@ -62,6 +62,8 @@ impl<A: Runnable> Replicas<A> {
         let start_group = async |group| {
             let mut settings = ReplicaSettings::new(group, config.founders());
             settings.joins = config.joins != Joins::Founds;
+            let weights = config.leader_weights(group, &config.founders()).into_iter();
+            settings.first_leader = weights.max_by_key(|(_, weight)| *weight).map(|(node, _)| node);
             settings.protocol = protocol_options.clone();
             // Use the same options as with one group, so that results are comparable. The store
             // never blocks, so it gets its own task only if the file asks for one.

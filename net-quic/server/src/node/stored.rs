@@ -17,6 +17,7 @@ use consensus_core::{
 };
 use net_quic::node::StartError;
 use std::{
+    collections::BTreeSet,
     io::{self, ErrorKind},
     path::{Path, PathBuf},
 };
@@ -81,8 +82,8 @@ pub(super) fn check_group_count(
         );
     }
     // A directory from an earlier release has no `groups/number`.
-    let is_unexpected =
-        |group: &GroupId| config.group_ids().all(|configured_group| configured_group != *group);
+    let configured_groups: BTreeSet<_> = config.group_ids().collect();
+    let is_unexpected = |group: &GroupId| !configured_groups.contains(group);
     match stored_groups.into_iter().find(is_unexpected) {
         Some(group) => anyhow::bail!(unexpected_group_message(config, group)),
         None => Ok(()),

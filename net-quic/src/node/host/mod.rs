@@ -27,9 +27,13 @@ pub use settings::{HostSettings, ReplicaSettings};
 pub(super) use wiring::Wiring;
 
 use super::{
-    Durability, StartError, assembly::NodeContext, bootstrap::Confirmations,
-    directory::DataDirectory, inspect::collect_by_name, liveness::LivenessMonitor, participation,
-    transfer_leadership,
+    Durability, StartError,
+    assembly::NodeContext,
+    bootstrap::Confirmations,
+    directory::{DataDirectory, SharedSync},
+    inspect::collect_by_name,
+    liveness::LivenessMonitor,
+    participation, transfer_leadership,
 };
 use crate::status::{GroupStatus, HostStatus, NodeStatus};
 use crate::{Endpoint, HostAddress, Identity, NetError, Stats};
@@ -105,11 +109,10 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// segment. It then logs an error with the group ID. Start or delete that group, or the log grows
 /// until the disk is full.
 ///
-/// **Applications run on tokio's blocking threads.** Those whose last eight batches took at most
-/// 200 µs each share one thread, because waking another would cost more. The thread count doubles
-/// when batches wait for 1 ms. If 512 applications hang, tokio's default pool is exhausted and the
-/// others stall. With more groups than that, build the runtime with
-/// `max_blocking_threads(groups + 512)`.
+/// **Applications run on blocking threads.** Those whose last eight batches took at most 200 µs each
+/// share one thread, because waking another would cost more. The thread count doubles when batches
+/// wait for 1 ms. At most 64 of these threads are the runtime's, so hung applications do not exhaust
+/// its pool.
 #[derive(Clone)]
 pub struct Host {
     inner: Arc<Inner>,
@@ -123,6 +126,8 @@ struct Inner {
     durability: Durability,
     /// The data directory. `None` for an in-memory host.
     directory: Option<DataDirectory>,
+    /// For the directory that holds those of the groups.
+    groups_dir_sync: SharedSync,
     groups: Arc<GroupTable>,
     /// `None` on a dedicated host whose group never quiesces.
     liveness: Option<LivenessMonitor>,

@@ -208,6 +208,7 @@ async fn open(
         },
         cluster,
         disk_id: opened_storage.disk_id,
+        groups_dir_sync: Default::default(),
         disk: OpenDisk::new(opened_storage.disk),
         durability,
         directory,

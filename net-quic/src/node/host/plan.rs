@@ -139,6 +139,7 @@ pub(in crate::node) struct ReplicaPlan {
     pub(super) has_valid_options: bool,
     /// Some member of the group runs a replica that elects a leader, and so may quiesce.
     pub(super) may_quiesce: bool,
+    pub(super) first_leader: Option<NodeId>,
 }
 
 impl ReplicaPlan {
@@ -197,6 +198,7 @@ impl ReplicaPlan {
             application_settings: SettingValues::new(),
             has_valid_options,
             may_quiesce,
+            first_leader: None,
         })
     }
 
@@ -227,7 +229,7 @@ impl ReplicaPlan {
             request.arrival = UNNAMED_REPLACEMENT;
         }
         let plan = Self::new::<A>(request, &settings.protocol)?;
-        Ok((plan, settings.protocol))
+        Ok((Self { first_leader: settings.first_leader, ..plan }, settings.protocol))
     }
 
     /// Whether the replica was added after bootstrap.

@@ -328,6 +328,7 @@ impl Host {
                     own_disk,
                     members: plan.expected_bootstrap.initial_members,
                     options: plan.runtime,
+                    first_leader: plan.first_leader,
                     records: storage.records,
                     durable_lsn: storage.last_lsn,
                     disk,

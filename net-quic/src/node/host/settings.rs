@@ -87,6 +87,10 @@ pub struct ReplicaSettings<A: Runnable> {
     /// [disk ID](crate::node::RunningNode::disk) of the running replica. Only its first start needs
     /// this. Default: false.
     pub joins: bool,
+    /// The node that campaigns first if the group has no leader after this start, as after a restart of
+    /// all hosts. Give every replica the node that [`prefer_leaders`](crate::node::RunningNode::prefer_leaders)
+    /// ranks highest, so that leadership need not move. Default: none, and a random node wins.
+    pub first_leader: Option<NodeId>,
     /// Protocol options, shared by the whole group.
     pub protocol: A::Options,
     /// Runtime limits and options. The defaults suit many replicas on few cores: the application
@@ -103,6 +107,7 @@ impl<A: Runnable> ReplicaSettings<A> {
             group,
             founders: initial_members.into_iter().collect(),
             joins: false,
+            first_leader: None,
             protocol: A::Options::default(),
             runtime: runtime::Options {
                 placement: Placement::Apart,

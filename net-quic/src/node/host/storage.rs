@@ -2,7 +2,7 @@
 
 use super::{Inner, ReplicaPlan, recorder};
 use crate::node::{
-    StartError,
+    GROUP_ZERO, StartError,
     founding::{BootstrapFile, DetermineMembersFn, DiskState},
     joins::JoinRecord,
     permanent,
@@ -24,6 +24,8 @@ pub(super) struct ReplicaStorage {
     /// `None` on an in-memory host, like `bootstrap_file`.
     pub(super) snapshots: Option<SnapshotStore>,
     bootstrap_file: Option<BootstrapFile>,
+    /// The ticket for the sync that makes the directory of a new group durable.
+    directory_ticket: Option<u64>,
     /// The content that `bootstrap_file` should have, once the start has been validated.
     updated_record: Option<Founding>,
     /// The disks with which the other initial members bootstrapped the group, as far as known.
@@ -69,7 +71,10 @@ impl ReplicaStorage {
             (group, last_lsn > Lsn::ZERO),
             &plan.expected_bootstrap,
         )?;
-        directory.create_if_missing()?;
+        directory.create_unsynced()?;
+        // Also if it existed, because an earlier start may have ended before the sync.
+        let directory_ticket = (group != GROUP_ZERO && last_lsn == Lsn::ZERO)
+            .then(|| host.groups_dir_sync.note_change());
         let removed_through = check_not_removed(bootstrap_file.removed_through())?;
         if bootstrap_file.is_tombstone() {
             // An interrupted removal may have left snapshots behind.
@@ -82,8 +87,9 @@ impl ReplicaStorage {
             records,
             last_lsn,
             removed_through,
-            snapshots: Some(directory.open_snapshot_store(host.cluster)?),
+            snapshots: Some(directory.open_snapshot_store(host.cluster, group)?),
             bootstrap_file: Some(bootstrap_file),
+            directory_ticket,
             ..Self::default()
         })
     }
@@ -162,10 +168,21 @@ impl ReplicaStorage {
         }
         // Before the `founding` file, which without this record looks like that of release 0.1.2.
         self.record_arrival(host, plan)?;
+        let mut is_directory_synced = self.own_last_lsn() > Lsn::ZERO;
         if let Some((bootstrap_file, updated_record)) =
             self.bootstrap_file.as_mut().zip(self.updated_record.take())
         {
+            is_directory_synced |= bootstrap_file.differs_from(&updated_record);
             bootstrap_file.write(updated_record)?;
+        }
+        // The first record must not outlive the group's files.
+        if let Some(data_dir) = &host.directory {
+            if !is_directory_synced {
+                data_dir.group_directory(plan.group).sync()?;
+            }
+            if let Some(ticket) = self.directory_ticket {
+                host.groups_dir_sync.sync(&data_dir.groups_directory(), ticket)?;
+            }
         }
         let (context, peer_disks) = (&host.node_context, &host.peer_disks);
         let disks = std::mem::take(&mut self.initial_disks);

@@ -70,7 +70,7 @@ async fn a_removed_group_stays_removed_after_a_restart() {
     let client = hosts.client(Role::Client);
     assert_eq!(add(&mut open_session(&client, 7).await, 1).await, 1);
     let snapshot_dir = hosts.data_dir(1).join("groups/7/snapshots");
-    assert!(snapshot_dir.is_dir());
+    until("the group has taken a snapshot", || snapshot_dir.is_dir()).await;
     let session_limit_file = hosts.data_dir(1).join("groups/7/sessions");
     until("the limit of sessions is kept", || session_limit_file.exists()).await;
     for id in 1..=3 {

@@ -189,6 +189,7 @@ async fn snapshots_that_a_removal_has_left_are_deleted_later() {
         let replica = bootstrap(&host, group).await.unwrap();
         replica.wait_until_ready().await.unwrap();
         replica.shutdown().await.unwrap();
+        fs::create_dir_all(single_host.snapshot_dir(group)).unwrap();
         fs::write(single_host.snapshot_dir(group).join("one.snapshot"), "").unwrap();
         single_host.files.fail_next_snapshot_removal();
         let removal_result = host.remove(group).await;

@@ -208,6 +208,8 @@ impl<A: Runnable> NodeProgram<A> {
             settings.founders.extend(cluster.members());
         }
         settings.joins &= cluster.draw_joins(host.id(), group, Joins::New) == Joins::New;
+        // Some groups have none.
+        settings.first_leader = self.members.iter().nth(group.0 as usize % 4);
         settings.protocol = self.draw_options(cluster);
         draw_runtime_options(cluster, &mut settings.runtime);
         (self.starter.start_hosted)(cluster, host, settings).await

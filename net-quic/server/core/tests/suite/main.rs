@@ -5,6 +5,7 @@ mod addresses;
 mod alerts;
 mod apply;
 mod failover;
+mod first_leader;
 mod founding;
 mod members;
 mod nested_options;
