@@ -55,7 +55,7 @@ fn open_raft(layout: Layout, client_count: usize) -> Box<dyn Clients> {
 
 /// Ours is last. It is compared with the best of the others.
 const CONTENDERS: [(&str, bool, StartCluster); 10] = [
-    ("openraft 0.10.0-alpha.37, one runtime of two workers", false, |client_count| {
+    ("openraft 0.10.2, one runtime of two workers", false, |client_count| {
         open_raft(Layout::Shared, client_count)
     }),
     ("the same, one thread", false, |client_count| open_raft(Layout::Single, client_count)),

@@ -16,10 +16,7 @@ use openraft::{
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     impls,
     network::{RPCOption, RaftNetworkFactory, RaftNetworkV2},
-    raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-        VoteRequest, VoteResponse,
-    },
+    raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse},
     storage::{EntryResponder, IOFlushed, LogState, RaftLogStorage, RaftStateMachine},
 };
 use std::{
@@ -72,7 +69,9 @@ impl RaftTypeConfig for Types {
     type Term = u64;
     type LeaderId = impls::leader_id_std::LeaderId<u64, u64>;
     type Vote = impls::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Command, u64, ()>;
+    type Membership = openraft::Membership<u64, ()>;
+    type MembershipEdit = openraft::ChangeMembers<u64, ()>;
+    type Payload = EntryPayload<Command, Self::Membership>;
     type Entry = DefaultEntryOf<Self>;
     type Responder<T>
         = impls::OneshotResponder<Self, T>
@@ -255,7 +254,7 @@ struct PeerConnection {
     to: u64,
 }
 
-type Replies<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>;
+type Replies<'s> = BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>;
 
 fn unreachable_error(error: impl std::error::Error + 'static) -> RPCError<Types> {
     Unreachable::new(&error).into()
@@ -285,7 +284,7 @@ impl RaftNetworkV2<Types> for PeerConnection {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         self.node()?.append_entries(request).await.map_err(unreachable_error)
     }
 
