@@ -212,6 +212,9 @@ impl<A: Algorithm> ServiceRunner<A> {
         if !self.abandoned_calls.is_empty() {
             self.drop_abandoned_calls();
         }
+        let [round_trip, sync_time] = [&self.counters.round_trip_ns, &self.counters.sync_time_ns]
+            .map(|nanos| Duration::from_nanos(nanos.get()));
+        self.admission.on_batch_started(now, round_trip, sync_time);
         if self.admission.held_count() > 0 {
             self.handle_held_calls(now);
         }

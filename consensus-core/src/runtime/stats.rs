@@ -25,6 +25,8 @@ macro_rules! counters {
             is_resting: AtomicBool,
             /// The longest round trip to a voter, in nanoseconds.
             pub(super) round_trip_ns: Counter,
+            /// The time of the disk's recent syncs, in nanoseconds.
+            pub(super) sync_time_ns: Counter,
             pub(super) waits: WaitTimes,
             pub(super) details: Mutex<StatusDetails>,
         }

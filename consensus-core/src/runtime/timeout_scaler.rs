@@ -257,10 +257,8 @@ impl TimeoutScaler {
             leader_round_trip,
         );
         let max_round_trip = timeouts.round_trip_max();
-        let includes_disk_time =
-            timeouts.wait_for_disks() && now.since(self.last_sync_at) < SYNC_SAMPLE_TTL;
-        let disk_write_time = match 2 * self.recent_sync_times[0].min(self.recent_sync_times[1]) {
-            disk_write_time if includes_disk_time && disk_write_time > max_round_trip => {
+        let disk_write_time = match 2 * self.sync_time(now) {
+            disk_write_time if timeouts.wait_for_disks() && disk_write_time > max_round_trip => {
                 disk_write_time
             }
             _ => Duration::ZERO,
@@ -284,6 +282,13 @@ impl TimeoutScaler {
         }
         self.has_warned = true;
         Some(TimeoutWarning { timeouts, peer, round_trip, disk_write_time })
+    }
+
+    /// The shorter of the last two syncs. Zero if they are outdated.
+    pub(super) fn sync_time(&self, now: Time) -> Duration {
+        let [newest, previous] = self.recent_sync_times;
+        let is_current = now.since(self.last_sync_at) < SYNC_SAMPLE_TTL;
+        if is_current { newest.min(previous) } else { Duration::ZERO }
     }
 
     /// The number of voters, and the round trips to the connected ones. Learners take no part in

@@ -105,6 +105,17 @@ impl CallAdmission {
         !self.window.is_empty()
     }
 
+    /// Begins a batch of new calls. `round_trip` is the longest to a peer.
+    #[inline]
+    pub(super) fn on_batch_started(
+        &mut self,
+        now: Time,
+        round_trip: Duration,
+        sync_time: Duration,
+    ) {
+        self.window.fit_path(now, round_trip, sync_time);
+    }
+
     /// Judges a new call. One that competes with no other is admitted however late it is, so a wrong
     /// estimate costs an unloaded node nothing.
     #[inline]

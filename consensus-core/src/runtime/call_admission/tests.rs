@@ -18,6 +18,8 @@ struct Path {
     /// The time that a call occupies the bottleneck.
     work: Duration,
     delay: Duration,
+    /// Calls complete together at this interval, like those that share a sync.
+    batch_interval: Duration,
     /// For how long in every three seconds nothing completes, as when a slow disk creates a file.
     stall: Duration,
     /// Until then, the path is instant.
@@ -31,6 +33,7 @@ struct Path {
 const INSTANT: Path = Path {
     work: Duration::ZERO,
     delay: Duration::ZERO,
+    batch_interval: MS,
     stall: Duration::ZERO,
     slow_from: Time::ZERO,
     round_trip: Duration::ZERO,
@@ -106,8 +109,10 @@ fn simulate(
         if now == Time::ZERO + (seconds - 10) * SECOND {
             outcomes.fill(Outcome::default());
         }
+        let mut has_completions = vec![false; group_count];
         while let Some(&(_, caller)) = completions.first().filter(|(time, _)| *time <= now) {
             completions.pop_first();
+            has_completions[caller % group_count] = true;
             groups[caller % group_count].on_ended(now, CallId(caller as u64), true);
             idle_callers.push(caller);
             let conflict_count = locks_met / key_count;
@@ -124,21 +129,37 @@ fn simulate(
         }
         let mut start = |admission: &mut CallAdmission, id: CallId| {
             let path = sources[source_of[id.0 as usize]].path;
-            let Path { work, delay, stall, .. } = if now < path.slow_from { INSTANT } else { path };
+            let Path { work, delay, batch_interval, stall, .. } =
+                if now < path.slow_from { INSTANT } else { path };
             admission.on_admitted(now, id, body_bytes);
             busy_until = busy_until.max(now) + work;
             let done_at = if work.is_zero() { now } else { busy_until };
             started_count += u32::from(path.has_unequal_calls);
             let done_at = done_at + delay * (1 + started_count % 7);
-            let phase = Duration::from_millis(done_at.since(Time::ZERO).as_millis() as u64 % 3_000);
-            completions.insert((done_at + stall.saturating_sub(phase), id.0 as usize));
+            let phase = |period: Duration| {
+                let millis = done_at.since(Time::ZERO).as_millis() % period.as_millis();
+                Duration::from_millis(millis as u64)
+            };
+            let batch_wait = batch_interval - MS - phase(batch_interval);
+            let done_at = match phase(3 * SECOND) {
+                // The calls that arrived during a stall form a later batch.
+                phase if phase < stall && batch_interval > MS => {
+                    done_at + (stall - phase) + batch_interval * u32::from(phase > batch_interval)
+                }
+                phase => done_at + stall.saturating_sub(phase) + batch_wait,
+            };
+            completions.insert((done_at, id.0 as usize));
         };
         let mut rejected_ids = Vec::new();
-        for admission in &mut groups {
-            admission.on_batch_ended(
+        for (admission, has_completions) in groups.iter_mut().zip(has_completions) {
+            let Path { round_trip, batch_interval, slow_from, .. } = sources[0].path;
+            if has_completions {
+                admission.on_batch_ended(now, (locks_met / key_count) as u64, round_trip);
+            }
+            admission.on_batch_started(
                 now,
-                (locks_met / key_count) as u64,
-                sources[0].path.round_trip,
+                round_trip,
+                if now < slow_from { MS } else { batch_interval },
             );
             rejected_ids.extend(admission.expire(now));
             while let Some(queued_call) = admission.next_call(now) {
@@ -225,6 +246,7 @@ fn conflicts_do_not_throttle_a_long_link() {
 fn a_window_that_completes_at_once_is_refilled_in_parts() {
     let mut admission = CallAdmission::new(BusyWindows::default());
     let round_trip = 400 * MS;
+    admission.on_batch_started(Time::ZERO, round_trip, Duration::ZERO);
     admission.on_admitted(Time::ZERO, CallId(0), 0);
     let mut now = Time::ZERO + round_trip;
     admission.on_ended(now, CallId(0), true);
@@ -344,6 +366,26 @@ fn a_disk_that_becomes_slow_fails_no_call() {
             assert_eq!(outcome.rejected + outcome.late, 0, "{delay:?}, {stall:?}: {outcome:?}");
         }
     }
+}
+
+#[test]
+fn a_slow_disk_that_stalls_fails_no_call() {
+    let stalls = [(200, 400), (200, 1_200), (300, 600), (400, 1_000), (500, 800), (600, 600)];
+    for (delay_millis, stall_millis) in stalls {
+        for slow_from in (2..6).map(|halves| Time::ZERO + halves * SECOND / 2) {
+            let (delay, stall) = (delay_millis * MS, stall_millis * MS);
+            let path = Path { delay, batch_interval: 200 * MS, stall, slow_from, ..INSTANT };
+            let outcome = run_open_loop(2 * SECOND, path);
+            assert_eq!(outcome.rejected + outcome.late, 0, "{delay:?}, {stall:?}: {outcome:?}");
+        }
+    }
+}
+
+#[test]
+fn a_new_leader_with_a_slow_disk_serves_the_load_from_its_start() {
+    let path = Path { delay: 200 * MS, batch_interval: 200 * MS, ..INSTANT };
+    let outcome = run_open_loop(SECOND, path);
+    assert_eq!((outcome.rejected, outcome.late), (0, 0), "{outcome:?}");
 }
 
 #[test]

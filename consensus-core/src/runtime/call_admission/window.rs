@@ -6,8 +6,8 @@
 //! the disks and the calls, so the window measures it the way BBR does: when the latency is too
 //! high, it drains its own queue, and takes the latency that remains as the base.
 //!
-//! A load that the window has not held back gives no reason for a drain: the calls at its front
-//! show the base.
+//! A stall raises the latency too, but its queue dissolves without a drain. As in CoDel, a queue
+//! counts only if it stands: it is there at the end of two rounds, or already makes calls late.
 //!
 //! A transaction holds its locks while it queues, so a queue also multiplies the conflicts, whose
 //! retries add to the load. While conflicts are frequent, the window allows a shorter queue.
@@ -15,6 +15,7 @@
 use crate::Time;
 use alloc::{collections::VecDeque, sync::Arc};
 use core::{
+    mem,
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
     time::Duration,
 };
@@ -41,7 +42,7 @@ const OPEN_CALLS_MIN: usize = 4;
 /// How much of a past round's rate still counts in the next.
 const RATE_DECAY: f64 = 0.75;
 /// The longest queue that a window without pressure leaves room for.
-const RESERVE_MAX: Duration = Duration::from_secs(1);
+const RESERVE_MAX: Duration = Duration::from_millis(1_500);
 /// The resolution of the runtime's timers.
 const GAP_MIN: Duration = Duration::from_millis(1);
 /// How long a low latency shows that the path can be fast. BBR keeps its minimum for as long.
@@ -67,9 +68,14 @@ struct Round {
     started_at: Time,
     completed_cost: u64,
     completed_count: u64,
+    /// How long after the start a call last completed, and the longest time in which none did.
+    last_completion: Duration,
+    longest_stall: Duration,
     /// The number of completed calls that were not prompt, and the sum of their latencies.
     slow_count: u32,
     slow_latency_sum: Duration,
+    /// The latency of the last of those calls.
+    last_latency: Duration,
     /// The highest latency of a call that was [first](Charge::is_first).
     first_latency: Option<Duration>,
     /// The number of slow completed calls that were admitted before the current drain.
@@ -132,6 +138,8 @@ pub(super) struct Window {
     round_trip: Duration,
     /// Whether the latency has risen under load since the window was last idle.
     has_seen_queue: bool,
+    /// Whether there was a queue at the end of the last round.
+    had_queue: bool,
     /// The mean timeout of the latest calls.
     timeout: Duration,
     /// The service's total of conflicts at the start of the round.
@@ -145,6 +153,7 @@ pub(super) struct Window {
     drain: Option<Drain>,
     /// When a call was last admitted or ended.
     last_progress_at: Time,
+    last_result_at: Option<Time>,
     /// The number of calls admitted beyond the limit since a call last ended.
     stall_count: u32,
     /// When the last of those calls was allowed, until a call that is as new completes.
@@ -165,6 +174,7 @@ impl Window {
             rate: 0.0,
             round_trip: Duration::ZERO,
             has_seen_queue: false,
+            had_queue: true,
             timeout: Duration::ZERO,
             conflict_count: 0,
             has_conflicts: false,
@@ -173,6 +183,7 @@ impl Window {
             round: Round::default(),
             drain: None,
             last_progress_at: Time::ZERO,
+            last_result_at: None,
             stall_count: 0,
             stalled_at: None,
             may_exceed_limit: false,
@@ -245,7 +256,7 @@ impl Window {
     }
 
     pub(super) fn admit(&mut self, now: Time, body_bytes: usize) -> Charge {
-        if self.is_empty() && now.since(self.last_progress_at) >= self.allowed_latency {
+        if self.is_idle(now) {
             self.has_seen_queue = false;
             // An idle time would lower the measured rate.
             let Round { timeout_count, timeout_sum, .. } = self.round;
@@ -289,6 +300,7 @@ impl Window {
 
     pub(super) fn complete(&mut self, now: Time, charge: Charge) {
         self.release(now, charge);
+        self.last_result_at = Some(now);
         if self.stalled_at.take_if(|stalled_at| charge.admitted_at >= *stalled_at).is_some() {
             // The calls that this one has overtaken are not in a queue.
             self.limit = self.limit.max(self.open_cost + charge.cost);
@@ -303,6 +315,9 @@ impl Window {
         let round = &mut self.round;
         round.completed_cost += charge.cost;
         round.completed_count += 1;
+        let elapsed = now.since(round.started_at);
+        let stall = elapsed.saturating_sub(mem::replace(&mut round.last_completion, elapsed));
+        round.longest_stall = round.longest_stall.max(stall);
         let has_met_no_queue = if latency < PROMPT_LATENCY {
             self.latency.is_zero() && round.slow_count == 0 && round.drained_count == 0
         } else if self.drain.is_some_and(|drain| charge.admitted_at < drain.started_at) {
@@ -311,6 +326,7 @@ impl Window {
         } else {
             round.slow_count += 1;
             round.slow_latency_sum += latency;
+            round.last_latency = latency;
             if charge.is_first {
                 round.first_latency =
                     Some(round.first_latency.map_or(latency, |first| first.max(latency)));
@@ -323,6 +339,25 @@ impl Window {
         }
     }
 
+    /// Raises the limit of a window without a current measurement, such as that of a new leader. A
+    /// slow path holds more calls without a queue, and a window takes longer to grow on it.
+    pub(super) fn fit_path(&mut self, now: Time, round_trip: Duration, sync_time: Duration) {
+        // A write waits for the sync in progress, and then for its own.
+        let disk_delay = if self.is_idle(now) { 2 * sync_time } else { Duration::ZERO };
+        let delay = disk_delay + if self.rate == 0.0 { round_trip } else { Duration::ZERO };
+        if delay >= LATENCY_ALLOWED_MIN {
+            let factor = delay.div_duration_f64(LATENCY_ALLOWED_MIN);
+            self.limit = self.limit.max(self.minimum().0 * factor as u64);
+            self.allowed_latency = self.allowed_latency.max(disk_delay * 3 / 2);
+        }
+    }
+
+    /// Calls without a result do not count, because a follower rejects all its calls.
+    fn is_idle(&self, now: Time) -> bool {
+        self.is_empty()
+            && self.last_result_at.is_none_or(|at| now.since(at) >= self.allowed_latency)
+    }
+
     /// Reconsiders the limit if a round is over. To be called after a batch of completions.
     pub(super) fn adjust(
         &mut self,
@@ -331,11 +366,6 @@ impl Window {
         conflict_count: u64,
         round_trip: Duration,
     ) {
-        if self.rate == 0.0 {
-            // A long link holds more calls without a queue, and a window takes longer to grow on it.
-            let link_factor = round_trip.div_duration_f64(LATENCY_ALLOWED_MIN);
-            self.limit = self.limit.max(self.minimum().0 * link_factor as u64);
-        }
         // A round waits for the slower calls, unless there are none.
         let round_length = if is_idle { ROUND_MIN } else { self.allowed_latency.max(ROUND_MIN) };
         let length_min =
@@ -346,13 +376,13 @@ impl Window {
         self.round_trip = round_trip;
         let exceeded_minimum = self.exceeds_minimum();
         let next_round = Round { started_at: now, exceeded_minimum, ..Round::default() };
-        let round = core::mem::replace(&mut self.round, next_round);
+        let round = mem::replace(&mut self.round, next_round);
         if let Some(timeout) = round.timeout_sum.checked_div(round.timeout_count) {
             // A round may admit only a few retries.
             self.timeout = timeout.max(self.timeout / 2);
         }
-        let new_conflicts = conflict_count
-            .saturating_sub(core::mem::replace(&mut self.conflict_count, conflict_count));
+        let new_conflicts =
+            conflict_count.saturating_sub(mem::replace(&mut self.conflict_count, conflict_count));
         let has_conflicts = new_conflicts > round.completed_count / RESULTS_PER_CONFLICT;
         self.has_conflicts = has_conflicts;
         // The open calls may be stuck.
@@ -362,7 +392,8 @@ impl Window {
         // Little's law: the open cost that gives a latency at the measured rate.
         let rate = round.completed_cost as f64 / now.since(round.started_at).as_secs_f64();
         let rate = rate.max(self.rate * RATE_DECAY);
-        self.rate = rate;
+        let has_gained_rate = rate > mem::replace(&mut self.rate, rate) * 1.125;
+        let previous_latency = self.latency;
         let cost_for = |latency: Duration| (rate * latency.as_secs_f64()) as u64;
 
         if round.slow_count > 0 {
@@ -388,21 +419,40 @@ impl Window {
         }
 
         let allowed_latency = self.allowed_latency;
-        if self.latency <= allowed_latency {
+        let has_pressure = round.was_full || has_conflicts;
+        // A load that is not held back may use more of its timeout.
+        let tolerance = if has_pressure { Duration::ZERO } else { self.timeout / 2 };
+        let has_queue = self.latency.min(round.last_latency) > allowed_latency.max(tolerance);
+        let had_queue = mem::replace(&mut self.had_queue, has_queue);
+        let is_standing = has_queue && (had_queue || self.latency > self.usable_timeout());
+        if !has_queue && !has_pressure {
+            self.keep_reserve(now, &round);
+        } else if self.latency <= allowed_latency {
             if round.was_full {
                 // Slightly too much, so that a drain follows and corrects a base that is too high.
-                self.grow_by(cost_for(allowed_latency - self.latency + allowed_latency / 8));
-            } else if !has_conflicts {
-                // Keep room for the present load, in case the path stalls or becomes slower. Aborts
-                // would overstate that load.
-                let reserve = (self.timeout / 2).min(RESERVE_MAX);
-                self.limit = self.limit.max(cost_for(self.latency + reserve));
+                let step = cost_for(allowed_latency - self.latency + allowed_latency / 8);
+                // If the last step gained rate and cost no latency, the base is too low.
+                let has_spare_capacity =
+                    has_gained_rate && self.latency < previous_latency * 33 / 32;
+                self.grow_by(if has_spare_capacity { step.max(self.limit / 2) } else { step });
             }
-        } else if round.exceeded_minimum {
+        } else if is_standing && round.exceeded_minimum {
             let ends_at = now + 4 * self.latency;
             self.drain = Some(Drain { started_at: now, ends_at, previous_limit: self.limit });
             let without_loss = allowed_latency - round_trip.min(allowed_latency / 2);
             self.limit = cost_for(without_loss / 2).min(self.limit);
+        }
+    }
+
+    /// Keeps room for the present load, in case the path stalls or becomes slower.
+    fn keep_reserve(&mut self, now: Time, round: &Round) {
+        let room = self.latency.min(self.allowed_latency) + self.usable_timeout().min(RESERVE_MAX);
+        self.limit = self.limit.max((self.rate * room.as_secs_f64()) as u64);
+        if self.latency > self.allowed_latency {
+            // Unless it has stalled, the path carries less than it did.
+            let working_time = now.since(round.started_at).saturating_sub(round.longest_stall);
+            let cost = round.completed_cost as f64 * room.div_duration_f64(working_time);
+            self.limit = self.limit.min(cost as u64);
         }
     }
 
@@ -435,6 +485,11 @@ impl Window {
     /// been fast lately may exceed it.
     fn latency_max(&self) -> Duration {
         (self.timeout / 3).max(self.lowest_latency.get() * 5 / 4).max(ROUND_MIN)
+    }
+
+    /// The latency beyond which some calls are probably late.
+    fn usable_timeout(&self) -> Duration {
+        self.timeout * 3 / 4
     }
 
     /// When the open calls count as stuck. They may all wait for one shard or lock that other calls
