@@ -2,7 +2,7 @@
 
 use crate::{
     extensions::read::LeaderReads,
-    flow::progress::Progress,
+    flow::{pending_write::PendingWrite, progress::Progress},
     message::{Message, UNPROMPTED_ROUND},
     node::{Leader, Raft, Role, Timer},
     record::Record,
@@ -297,7 +297,8 @@ impl Raft {
     }
 
     /// The election rule: grants at most one vote per term, and only to a candidate whose log is at
-    /// least as up to date as this node's [Ongaro14 §3.4, §3.6.1].
+    /// least as up to date as this node's [Ongaro14 §3.4, §3.6.1]. For a real vote, `accepts_term` has
+    /// already handled a higher or lower term.
     pub(crate) fn on_request_vote(
         &mut self,
         from: NodeId,
@@ -399,8 +400,8 @@ impl Raft {
         }
         match &mut self.role {
             Role::Leader(leader) => {
-                if let Some((pending_write, _)) = &mut leader.pending_write {
-                    pending_write.settle(lsn);
+                if let Some(pending_write) = &mut leader.pending_write {
+                    pending_write.record.settle(lsn);
                 }
                 if let Some(index) = leader.unsynced_appends.settle_newest(lsn) {
                     leader.persisted_index = index;
@@ -470,9 +471,7 @@ impl Raft {
     const IDLE_CHECKS_PER_DISK_PROBE: u8 = 8;
 
     /// Runs once per election timeout. The leader steps down if it has not heard from a quorum
-    /// [Ongaro14 §6.2], or if a local write has been pending for the maximum election timeout. The
-    /// minimum timeout would be too strict: disks occasionally stall that long, and the next
-    /// leader's may be no better.
+    /// [Ongaro14 §6.2], or if a local write is overdue.
     pub(crate) fn on_check_quorum(&mut self, now: Time, effects: &mut Effects<Self>) {
         let min_election_timeout = *self.config.election_timeout.start();
         let (node, commit) = (self.config.node, self.commit);
@@ -482,14 +481,13 @@ impl Raft {
         if leader.quiescence.is_resting() {
             return;
         }
-        leader.pending_write = leader.pending_write.filter(|(record, _)| !record.is_durable());
-        if let Some((record, pending_checks)) = &mut leader.pending_write {
-            *pending_checks += 1;
-            if min_election_timeout * *pending_checks >= *self.config.election_timeout.end() {
-                self.stalled_write = Some(*record);
-                self.wake_followers(now, effects);
-                return self.step_down(effects);
-            }
+        leader.pending_write.take_if(|write| write.record.is_durable());
+        if let Some(write) = &mut leader.pending_write
+            && write.is_overdue_after_check(commit, &self.config.election_timeout)
+        {
+            self.stalled_write = Some(write.record);
+            self.wake_followers(now, effects);
+            return self.step_down(effects);
         }
         leader.idle_check_count += 1;
         if leader.idle_check_count >= Self::IDLE_CHECKS_PER_DISK_PROBE {
@@ -497,7 +495,8 @@ impl Raft {
         }
         let (last_lsn, durable_lsn) = (effects.last(), effects.durable());
         if last_lsn > durable_lsn {
-            let pending_write = (Since::new(last_lsn, durable_lsn), 0);
+            let pending_write =
+                PendingWrite::new(Since::new(last_lsn, durable_lsn), self.log.last());
             leader.pending_write.get_or_insert(pending_write);
             leader.idle_check_count = 0;
         }

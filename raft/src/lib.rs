@@ -15,7 +15,7 @@
 //!
 //! `docs/papers.md` resolves the citations. The paper's AppendEntries is [`Message::Append`] or,
 //! without entries, [`Message::Heartbeat`]. Its `nextIndex` and `matchIndex` are `next` and `matched`
-//! in `flow/progress.rs`.
+//! in `flow/progress.rs`. The log stores an entry's term as an `Epoch`, whose `round()` is the term.
 //!
 //! | rule | file in `src/` | functions |
 //! |---|---|---|
@@ -172,8 +172,9 @@
 //! - A member is a node ID and a disk ID. A node whose disk is not admitted grants no vote
 //!   (`extensions/identity.rs`).
 //! - An idle group may stop its heartbeats: see [quiescence](#quiescence).
-//! - A leader steps down if a disk write has been pending for the maximum election timeout, and
-//!   does not campaign again until that write is durable.
+//! - A leader steps down if its disk has lagged behind a quorum for the maximum election timeout,
+//!   or if a write has been pending for four times as long. It does not campaign until that write
+//!   is durable.
 //! - A node that is unaware of its removal is notified when it starts an election, and starts no
 //!   other until it hears from a leader.
 //! - A removed leader accepts no new commands and commits those already accepted. Before stepping

@@ -6,7 +6,7 @@ use crate::{
         read::{ForwardedReads, LeaderReads},
         status::{Role as RoleStatus, Status},
     },
-    flow::progress::Progress,
+    flow::{pending_write::PendingWrite, progress::Progress},
     message::{Heartbeat, HeartbeatResponse, Message},
     record::Record,
 };
@@ -56,8 +56,7 @@ pub(crate) struct Leader {
     pub(crate) committed_bytes: usize,
     pub(crate) reads: LeaderReads,
     pub(crate) quiescence: LeaderRest,
-    /// A record that is not durable yet, and the number of quorum checks that it has waited.
-    pub(crate) pending_write: Option<(Since, u32)>,
+    pub(crate) pending_write: Option<PendingWrite>,
     /// Quorum checks since the last local disk write.
     pub(crate) idle_check_count: u8,
     /// The pending leadership transfer.

@@ -29,6 +29,7 @@ fn a_command_may_have_accents_and_quotes() {
 
 consensus_core::scenario_tests! { corpus(), catching raft::PlantedBug =>
     hung_disk_ends_leadership
+    equally_slow_disks_keep_the_leader
     rf01_figure_8 [CountsOldTerms]
     rf01_figure_8_committed
     rf02_a_vote_survives
