@@ -451,7 +451,9 @@ mod tests {
     async fn a_backup_of_hosts_has_to_name_the_group() {
         let ca = ClusterCa::generate(CLUSTER).unwrap();
         let host = bind(1, ca.issue(Role::Node(NodeId(1))).unwrap());
-        host.serve_groups(Box::new(|| host_status(&[7]).to_json()));
+        host.serve_groups::<crate::transport::server::NoReplicaGateway>(Box::new(|| {
+            host_status(&[7]).to_json()
+        }));
         let addresses = [(NodeId(1), host.local_address().unwrap())];
         let identity = ca.issue(Role::Operator).unwrap();
         let operator = Client::connect(addresses.into(), &identity, Limits::default(), None);
@@ -468,7 +470,9 @@ mod tests {
         // Only the last node has the group, which has no log.
         let statuses = [host_status(&[7]), host_status(&[7]), status_without_log("Status { … }")];
         for (node, status) in nodes.iter().zip(statuses) {
-            node.serve_groups(Box::new(move || status.to_json()));
+            node.serve_groups::<crate::transport::server::NoReplicaGateway>(Box::new(move || {
+                status.to_json()
+            }));
         }
         let addresses = nodes.iter().map(|node| node.local_address().unwrap());
         let addresses = (1..).map(NodeId).zip(addresses).collect();
@@ -494,7 +498,9 @@ mod tests {
             let nodes = [1, 2, 3].map(|id| bind(id, ca.issue(Role::Node(NodeId(id))).unwrap()));
             for (node, status) in nodes.iter().zip(statuses) {
                 let status = status.to_json();
-                node.serve_groups(Box::new(move || status.clone()));
+                node.serve_groups::<crate::transport::server::NoReplicaGateway>(Box::new(
+                    move || status.clone(),
+                ));
             }
             let addresses = nodes.iter().map(|node| node.local_address().unwrap());
             let addresses = (1..).map(NodeId).zip(addresses).collect();

@@ -563,7 +563,7 @@ pub(crate) mod tests {
                 counter.fetch_add(1, SeqCst);
                 String::new()
             };
-            endpoint.serve_groups(Box::new(String::new));
+            endpoint.serve_groups::<SlowGateway>(Box::new(String::new));
             endpoint.serve_group(GROUP, SlowGateway, status_fn, leader.watch());
             addresses.insert(NodeId(id), endpoint.local_address().unwrap());
             endpoints.push(endpoint);

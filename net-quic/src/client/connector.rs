@@ -367,7 +367,8 @@ mod tests {
             relay.send_to(&packet[..length], killed_address).await.unwrap();
             let length = relay.recv(&mut packet).await.unwrap();
             relay.send_to(&packet[..length], client_address).await.unwrap();
-            restarted_node.serve_groups(Box::new(String::new));
+            restarted_node
+                .serve_groups::<crate::transport::server::NoReplicaGateway>(Box::new(String::new));
             address_tx.send_replace(restarted_node.local_address().unwrap());
         };
         let (inspect_result, ()) =

@@ -128,6 +128,7 @@ impl Endpoint {
             tenancy,
             stats: Arc::default(),
             peer_table: PeerTable::default(),
+            round_trip_sample: Default::default(),
             quinn,
             socket,
             link: config.link,
@@ -482,10 +483,9 @@ impl Endpoint {
     /// with [`serve_group`](Self::serve_group). Requests without a group go to group 0. While that
     /// is not running, status requests get the text of `status_fn`.
     ///
-    /// Not generic, or the client connection loop would be compiled again in every program that
-    /// starts a host.
-    pub(crate) fn serve_groups(&self, status_fn: StatusFn) {
-        let service: Arc<dyn Serve> = Arc::new(Service::for_host(status_fn));
+    /// `R` is the usual type of those gateways.
+    pub(crate) fn serve_groups<R: Gateway>(&self, status_fn: StatusFn) {
+        let service: Arc<dyn Serve> = Arc::new(Service::<_, R>::for_host(status_fn));
         let slot = &self.shared.service;
         *slot.write().unwrap_or_else(PoisonError::into_inner) = Some(service);
     }

@@ -12,7 +12,11 @@ use crate::transport::{
     stats::Counter,
 };
 use consensus_core::{NodeId, Wire, runtime::Transport};
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, PoisonError},
+    time::Duration,
+};
 use tokio::time::Instant;
 
 /// Large messages are held back while a queue is more than this many eighths full.
@@ -25,6 +29,12 @@ const SMALL_MESSAGE_BYTES: usize = 1 << 10;
 /// The most messages that a group holds per queue before the oldest is dropped. It exceeds a
 /// leader's in-flight limit.
 const HELD_MESSAGES_MAX: usize = 1024;
+
+/// The groups share a sample for this long, because taking one locks every connection.
+const ROUND_TRIP_SAMPLE_TTL: Duration = Duration::from_millis(5);
+
+/// The round trips to the connected peers, and when they were read.
+pub(crate) type RoundTripSample = (Instant, Vec<(NodeId, Duration)>);
 
 /// Sends a group's messages, batched with those of other groups.
 pub(crate) struct HostPeers<M> {
@@ -130,7 +140,11 @@ impl<M: Wire + Send + 'static> Transport<M> for HostPeers<M> {
     }
 
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {
-        self.peers.round_trips()
+        let now = Instant::now();
+        let sample = &self.peers.shared().round_trip_sample;
+        let mut sample = sample.lock().unwrap_or_else(PoisonError::into_inner);
+        sample.take_if(|(sampled_at, _)| now >= *sampled_at + ROUND_TRIP_SAMPLE_TTL);
+        sample.get_or_insert_with(|| (now, self.peers.round_trips())).1.clone()
     }
 }
 

@@ -20,7 +20,9 @@ use consensus_core::{
     service::{Answer, Manage, Refusal, checksum},
 };
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
-use std::{collections::BTreeSet, mem, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    any::Any, collections::BTreeSet, marker::PhantomData, mem, pin::Pin, sync::Arc, time::Duration,
+};
 use tokio::{
     sync::watch,
     task::yield_now,
@@ -96,7 +98,7 @@ type BoxedFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 type AddressedRequest = (Option<GroupId>, ClientRequest);
 
 /// A type-erased gateway.
-pub(crate) trait Serve: Send + Sync + 'static {
+pub(crate) trait Serve: Any + Send + Sync {
     /// Serves one client until it disconnects. Returns the reason if this node rejected the client.
     fn run(
         self: Arc<Self>,
@@ -121,8 +123,11 @@ pub(crate) trait Serve: Send + Sync + 'static {
 /// Returns the node's status for an operator.
 pub(crate) type StatusFn = Box<dyn Fn() -> String + Send + Sync>;
 
-pub(crate) struct Service<G> {
+/// `R` is the gateway type of a host's groups. Their calls need no allocation, unlike those of other
+/// types.
+pub(crate) struct Service<G, R = NoReplicaGateway> {
     gateway: G,
+    group_gateway: PhantomData<R>,
     status_fn: StatusFn,
     /// Whether this is a multi-group node. Requests without a group then go to group 0, if it runs
     /// here.
@@ -132,18 +137,31 @@ pub(crate) struct Service<G> {
 
 impl<G> Service<G> {
     pub(crate) const fn new(gateway: G, status_fn: StatusFn) -> Self {
-        Self { gateway, status_fn, is_host: false, watch: None }
+        Self { gateway, group_gateway: PhantomData, status_fn, is_host: false, watch: None }
     }
 
     /// The service of one group on a multi-group node. `watch` observes its replica.
     pub(crate) const fn of_group(gateway: G, status_fn: StatusFn, watch: Watch) -> Self {
-        Self { gateway, status_fn, is_host: false, watch: Some(watch) }
+        Self { gateway, group_gateway: PhantomData, status_fn, is_host: false, watch: Some(watch) }
     }
 }
 
-impl Service<NoReplicaGateway> {
+impl<R> Service<NoReplicaGateway, R> {
     pub(crate) const fn for_host(status_fn: StatusFn) -> Self {
-        Self { gateway: NoReplicaGateway, status_fn, is_host: true, watch: None }
+        Self {
+            gateway: NoReplicaGateway,
+            group_gateway: PhantomData,
+            status_fn,
+            is_host: true,
+            watch: None,
+        }
+    }
+}
+
+impl<G: Gateway, R> Service<G, R> {
+    /// Like [`handle_request`], but keeps the service alive.
+    async fn into_response(self: Arc<Self>, id: u64, pending_request: Pending) -> ClientResponse {
+        handle_request(&self.gateway, id, pending_request).await
     }
 }
 
@@ -160,7 +178,7 @@ impl Gateway for NoReplicaGateway {
     }
 }
 
-impl<G: Gateway> Serve for Service<G> {
+impl<G: Gateway, R: Gateway> Serve for Service<G, R> {
     fn run(
         self: Arc<Self>,
         shared: Arc<Shared>,
@@ -200,8 +218,7 @@ impl<G: Gateway> Serve for Service<G> {
     ) -> Dispatch {
         match dispatch_request(&*self, shared, role, (None, request), options) {
             Dispatch::Pending(id, pending_request) => {
-                let pending_response =
-                    async move { handle_request(&self.gateway, id, pending_request).await };
+                let pending_response = self.into_response(id, pending_request);
                 Dispatch::Pending(id, Pending::Routed(Box::pin(pending_response)))
             }
             completed @ Dispatch::Completed(_) => completed,
@@ -215,8 +232,8 @@ impl<G: Gateway> Serve for Service<G> {
 
 /// Serves one connection. A single task reads requests, runs the calls and writes responses, so
 /// there is no task switch between the stream and the gateway in either direction.
-async fn serve<G: Gateway>(
-    service: &Service<G>,
+async fn serve<G: Gateway, R: Gateway>(
+    service: &Service<G, R>,
     shared: &Shared,
     established: EstablishedConnection,
     source: u64,
@@ -284,15 +301,29 @@ async fn serve<G: Gateway>(
             // Per-group accounting is needed only on a multi-group node.
             let group = service.is_host.then(|| group.unwrap_or_default());
             let free_slots = shared.limits.calls - calls_in_flight.len();
-            match dispatch_request(service, shared, certificate_info.role, request, options) {
+            let group_service = group.and_then(|group| {
+                let service: Arc<dyn Any + Send + Sync> = shared.service_of(group)?;
+                service.downcast::<Service<R>>().ok()
+            });
+            let role = certificate_info.role;
+            let dispatch = match &group_service {
+                Some(service) => dispatch_request(service, shared, role, request, options),
+                None => dispatch_request(service, shared, role, request, options),
+            };
+            match dispatch {
                 Dispatch::Pending(id, _)
-                    if !open_calls.may_begin(group, free_slots) && shared.has_multiple_groups() =>
+                    if calls_in_flight.len() >= free_slots
+                        && !open_calls.may_begin(group, free_slots)
+                        && shared.has_multiple_groups() =>
                 {
                     response_writer
                         .add(&ClientResponse::from_answer(id, Answer::Refused(Refusal::Busy)));
                 }
                 Dispatch::Pending(id, pending_request) => {
-                    let pending_response = handle_request(&service.gateway, id, pending_request);
+                    let pending_response = match group_service {
+                        None => handle_request(&service.gateway, id, pending_request).left_future(),
+                        Some(service) => service.into_response(id, pending_request).right_future(),
+                    };
                     match calls_in_flight
                         .start(pending_response.map(move |response| (group, response)))
                     {
@@ -405,8 +436,8 @@ pub(crate) enum Dispatch {
     Pending(u64, Pending),
 }
 
-fn dispatch_request<G: Gateway>(
-    service: &Service<G>,
+fn dispatch_request<G: Gateway, R>(
+    service: &Service<G, R>,
     shared: &Shared,
     role: Role,
     (group, request): AddressedRequest,

@@ -14,6 +14,7 @@ use crate::transport::group_view::GroupView;
 use crate::transport::handshake::{self, CloseReason};
 use crate::transport::hello::Hello;
 use crate::transport::host_address::HostAddress;
+use crate::transport::host_peers::RoundTripSample;
 use crate::transport::lineage::witness::Witness;
 use crate::transport::link::LinkControl;
 use crate::transport::peer::PeerTable;
@@ -53,6 +54,7 @@ pub(crate) struct Shared {
     pub(crate) limits: Limits,
     pub(crate) stats: Arc<Stats>,
     pub(crate) peer_table: PeerTable,
+    pub(crate) round_trip_sample: Mutex<Option<RoundTripSample>>,
     pub(crate) quinn: quinn::Endpoint,
     /// The socket underneath `quinn`.
     pub(crate) socket: Weak<dyn quinn::AsyncUdpSocket>,

@@ -77,8 +77,9 @@ impl<A: Runnable> Replicas<A> {
             startup.map(|replica| (group, replica))
         };
         let starts = stream::iter(config.group_ids()).map(start_group);
-        let replicas = starts.buffered(CONCURRENT_STARTS).try_collect().await;
-        let replicas = replicas.map_err(to_refusal)?;
+        let replicas = starts.buffer_unordered(CONCURRENT_STARTS).try_collect().await;
+        let mut replicas: Vec<_> = replicas.map_err(to_refusal)?;
+        replicas.sort_by_cached_key(|(group, _)| *group);
         Ok(Self { replicas, host: Some(host) })
     }
 

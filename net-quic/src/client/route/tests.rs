@@ -130,7 +130,7 @@ async fn a_client_learns_the_next_leader_from_a_restarted_node() {
 #[tokio::test]
 async fn a_leader_is_found_on_any_of_many_nodes() {
     let (nodes, client) = start_nodes(7);
-    nodes.iter().for_each(|node| node.serve_groups(Box::new(String::new)));
+    nodes.iter().for_each(|node| node.serve_groups::<HungGateway>(Box::new(String::new)));
     let (protocol, options) = Default::default();
     let leader = runtime::cluster::<Raft>(1, &protocol, &options).unwrap();
     // One node of a two-node group, which therefore never leads.

@@ -128,6 +128,13 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// The identity that the roster lists for `node`, if any, and the roster's commit index.
+fn listed_identity(rosters: Option<&[Roster]>, node: NodeId) -> Option<(DiskId, Index)> {
+    let roster = rosters?.first()?;
+    let member = roster.members.find(node)?;
+    (member.disk != DiskId::default()).then_some((member.disk, roster.committed))
+}
+
 impl ReplicaIdentity {
     /// `own_disk` has the [`identity`] of a replica whose predecessors wrote up to `removed_through`.
     pub(super) fn new(
@@ -176,36 +183,28 @@ impl ReplicaIdentity {
         self.with_rosters(|rosters| Claim::of(self.own_disk, rosters.unwrap_or_default()))
     }
 
-    /// The identity that the roster lists for `node`, if any, and the roster's commit index.
-    fn listed_identity(&self, node: NodeId) -> Option<(DiskId, Index)> {
-        self.with_rosters(|rosters| {
-            let roster = rosters?.first()?;
-            let member = roster.members.find(node)?;
-            (member.disk != DiskId::default()).then_some((member.disk, roster.committed))
-        })
-    }
-
-    /// The replica for which a message to `node` is meant.
-    fn receiver_identity(&self, node: NodeId) -> CompactIdentity {
-        let Some((listed_disk, commit_index)) = self.listed_identity(node) else {
-            return CompactIdentity::UNNAMED;
-        };
-        // A replica that was added after this roster would reject the outdated identity in it.
-        let is_added_later =
-            |claim: &Claim| claim.disk != listed_disk && claim.standing.listed_at() > commit_index;
-        match locked(&self.accepted_claims).get(&node).is_some_and(is_added_later) {
-            true => CompactIdentity::UNNAMED,
-            false => CompactIdentity::from_identity(listed_disk),
-        }
-    }
-
-    fn sender_claim(&self) -> SenderClaim {
-        let standing = self.claim().standing;
-        SenderClaim {
+    /// The replica for which a message to `node` is meant, and this replica's claim.
+    fn address(&self, node: NodeId) -> (CompactIdentity, SenderClaim) {
+        let (listed, standing) = self.with_rosters(|rosters| {
+            let standing = Claim::of(self.own_disk, rosters.unwrap_or_default()).standing;
+            (listed_identity(rosters, node), standing)
+        });
+        let receiver = listed.filter(|listed| !self.is_outdated(node, *listed));
+        let sender = SenderClaim {
             removed_through: self.removed_through,
             was_added: standing != Standing::Initial,
             listed_at: standing.listed_at(),
-        }
+        };
+        let to_compact = |(disk, _)| CompactIdentity::from_identity(disk);
+        (receiver.map_or(CompactIdentity::UNNAMED, to_compact), sender)
+    }
+
+    /// Whether a replica of `node` was added after the roster, and would reject the identity in it.
+    fn is_outdated(&self, node: NodeId, (listed_disk, commit_index): (DiskId, Index)) -> bool {
+        let is_added_later =
+            |claim: &Claim| claim.disk != listed_disk && claim.standing.listed_at() > commit_index;
+        self.has_seen_growth.load(Relaxed)
+            && locked(&self.accepted_claims).get(&node).is_some_and(is_added_later)
     }
 
     /// Whether a message that is meant for `receiver` is for this replica.
@@ -266,7 +265,7 @@ impl ReplicaIdentity {
         // Replicas on one disk are ordered by their LSNs. Release 0.1.1 relies on that: after a
         // restart it claims no index until it has heard from a leader.
         match self
-            .listed_identity(node)
+            .with_rosters(|rosters| listed_identity(rosters, node))
             .filter(|(listed_disk, _)| is_same_device(*listed_disk, disk))
         {
             Some((listed_disk, _)) => sender.removed_through.0 > (listed_disk.0 ^ disk.0) as u64,
@@ -362,12 +361,8 @@ pub(super) struct AddressedPeers<M> {
 
 impl<M: Wire + Send + 'static> Transport<M> for AddressedPeers<M> {
     fn send(&mut self, to: NodeId, message: M) {
-        let addressed_message = AddressedMessage {
-            to: self.identity.receiver_identity(to),
-            sender: self.identity.sender_claim(),
-            message: Ok(message),
-        };
-        self.peers.send(to, addressed_message);
+        let (receiver, sender) = self.identity.address(to);
+        self.peers.send(to, AddressedMessage { to: receiver, sender, message: Ok(message) });
     }
 
     fn flush(&mut self) {

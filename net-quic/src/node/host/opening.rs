@@ -15,6 +15,7 @@ use crate::{
         GROUP_ZERO, StartError,
         assembly::NodeContext,
         bootstrap::Confirmations,
+        calls::ReplicaGateway,
         directory::{DataDirectory, initial_members},
         durability::{self, run_blocking},
         founding::{BootstrapFile, ExpectedBootstrap},
@@ -244,7 +245,7 @@ fn start_shared_tasks(inner: &Arc<Inner>, peers_file: Option<BootstrapFile>) {
     // The host owns the endpoint, so a strong reference here would form a cycle.
     let host = Arc::downgrade(inner);
     let status_json = move || host.upgrade().map_or_else(String::new, |host| host.status_json());
-    endpoint.serve_groups(Box::new(status_json));
+    endpoint.serve_groups::<ReplicaGateway>(Box::new(status_json));
 }
 
 /// Builds the entry of each group from the freshly opened log. A crash can undo the release of a

@@ -68,7 +68,8 @@ fn initial_replica(disk: DiskId) -> ReplicaIdentity {
 }
 
 fn reaches(from: &ReplicaIdentity, to: &ReplicaIdentity) -> bool {
-    to.accepts(from.node, from.receiver_identity(to.node), from.sender_claim())
+    let (receiver, sender) = from.address(to.node);
+    to.accepts(from.node, receiver, sender)
 }
 
 #[test]
