@@ -403,7 +403,7 @@ impl MultiPaxos {
     }
 
     /// The election rule: a candidate leads once a phase 1 quorum has promised its ballot and
-    /// reported its acceptances [Lamport01 §3]. `Promises::is_quorum` counts the promises.
+    /// reported its acceptances [Lamport01 §3]. `Promises::has_all_quorums` counts the promises.
     pub(crate) fn become_leader_if_elected(&mut self, effects: &mut Effects<Self>) {
         let node = self.config.node;
         let own_promise = self.promise_record.is_durable().then_some(node);

@@ -390,7 +390,8 @@ impl MultiPaxos {
         }
     }
 
-    /// A slot is chosen once a phase 2 quorum has accepted it under this ballot.
+    /// The commit rule: a slot is chosen once a phase 2 quorum has accepted it under the leader's
+    /// ballot. `on_accepted` has ignored the acceptances of other ballots.
     #[inline]
     fn advance_chosen(&mut self, effects: &mut Effects<Self>) {
         let Role::Leader(leader) = &mut self.role else {

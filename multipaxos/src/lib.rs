@@ -25,7 +25,7 @@
 //! | The new leader proposes those values again, and fills the gaps with no-ops | `leader.rs` | `recover_slots` |
 //! | Phase 2a: the leader proposes commands in the next slots | `leader.rs` | `accept_proposed`, `replicate` |
 //! | Phase 2b: an acceptor accepts unless it has promised a higher ballot | `acceptor.rs` | `accepts_leader`, `on_accept` |
-//! | **Commit**: a slot is chosen once a phase 2 quorum has accepted it under the leader's ballot | `leader.rs` | `advance_chosen`, `on_accepted` |
+//! | **Commit**: a slot is chosen once a phase 2 quorum has accepted it under the leader's ballot | `leader.rs` | `advance_chosen`, `quorum_accepted_index`, `on_accepted` |
 //! | A replica executes chosen slots in order, and fetches those that it lacks | `replica.rs` | `deliver_chosen`, `fetch_missing` |
 //! | A restarted acceptor remembers its promise and its acceptances | `recovery.rs` | `replay` |
 //! | A membership change takes effect α slots later [Lamport01 §3] | `extensions/reconfigure.rs` | `change_members`, `proposal_limit` |

@@ -90,7 +90,8 @@ pub(crate) enum Verdict {
 }
 
 impl Register {
-    /// The rejection for a request at (`version`, `ballot`), or `None` if it may be granted.
+    /// The promise rule, which phase 2b applies too: rejects a ballot below the promised one
+    /// [Lamport01 §2.2], and any request for an older version. `None` if it may be granted.
     fn rejection_for(&self, version: Version, ballot: Ballot) -> Option<Verdict> {
         if version < self.version {
             return Some(Verdict::Superseded { by: self.version });

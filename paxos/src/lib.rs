@@ -13,17 +13,17 @@
 //!
 //! # The paper's rules in the code
 //!
-//! `docs/papers.md` resolves the citations.
+//! `docs/papers.md` resolves the citations. A *slot* holds the state of one key; it is not a log position.
 //!
 //! | rule | file in `src/` | functions |
 //! |---|---|---|
-//! | **Election** (phase 1a): there is no leader; a proposer picks a higher ballot and asks for promises [Lamport01 §2.2] | `proposer.rs` | `start_phase1` |
-//! | Phase 1b: an acceptor promises unless it has promised a higher ballot, and reports its acceptance | `acceptor.rs` | `on_prepare`, `try_promise` |
+//! | Phase 1a: there is no leader; a proposer picks a higher ballot and asks for promises [Lamport01 §2.2] | `proposer.rs` | `start_phase1` |
+//! | **Election** (phase 1b): an acceptor promises unless it has promised a higher ballot, and reports its acceptance | `acceptor.rs` | `rejection_for`, `try_promise`, `on_prepare` |
 //! | P2c: with a quorum of promises, the proposer adopts the value of the highest reported ballot | `proposer.rs` | `on_promise` |
 //! | Phase 2a: the proposer sends that value, or else its own | `proposer.rs` | `start_phase2` |
 //! | Phase 2b: an acceptor accepts unless it has promised a higher ballot | `acceptor.rs` | `on_accept`, `try_accept` |
 //! | **Commit**: a value is chosen once a quorum has accepted it under one ballot | `proposer.rs` | `on_accepted` |
-//! | The other learners are told the chosen value [Lamport01 §2.3] | `learner.rs` | `on_chosen`, `learn` |
+//! | The other learners receive the chosen value [Lamport01 §2.3] | `learner.rs` | `on_chosen`, `learn` |
 //! | A preempted proposer waits, and retries with a higher ballot [Lamport01 §2.4] | `outcome.rs` | `on_reject`, `on_retry` |
 //! | A restarted acceptor remembers its promise and its acceptance | `acceptor.rs` | `restore` |
 //!

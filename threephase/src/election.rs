@@ -181,7 +181,7 @@ impl ThreePhase {
         self.advance_election(transaction, true, effects);
     }
 
-    /// Advances the election according to the responses so far. `has_timed_out` means that the
+    /// The election rule: acts on the responses so far. `has_timed_out` means that the
     /// election timer has expired, so no more responses are expected.
     fn advance_election(
         &mut self,
@@ -372,7 +372,7 @@ impl ThreePhase {
 
 // Responding to a candidate.
 impl ThreePhase {
-    /// The election rule: a site in doubt joins the candidate's round and reports its state, unless
+    /// A site in doubt joins the candidate's round and reports its state, unless
     /// it has joined a higher round. A site that knows the outcome responds with that instead.
     pub(crate) fn on_elect(
         &mut self,

@@ -15,15 +15,18 @@
 //!
 //! # The paper's rules in the code
 //!
-//! `docs/papers.md` resolves the citations.
+//! `docs/papers.md` resolves the citations. A *site* is a node. A *round* is an `Epoch`: a number, and
+//! the node that owns it. An *attempt* is the pre-commit or pre-abort of one round.
 //!
 //! | rule | file in `src/` | functions |
 //! |---|---|---|
 //! | The coordinator asks every participant to vote, and pre-commits if all vote yes \[Skeen81\] | `coordinator.rs` | `send_can_commit`, `on_vote`, `pre_commit` |
 //! | A participant forces its yes vote, and later the pre-commit, before it responds | `participant.rs` | `on_resource_vote`, `on_attempt` |
 //! | **Commit**: once all sites (classic) or a majority (quorum) have acknowledged the pre-commit | `coordinator.rs` | `on_pre_commit_ack` |
-//! | A missing vote aborts; in classic mode, a missing acknowledgement does not prevent the commit | `coordinator.rs` | `on_coordinator_timeout` |
-//! | **Election**: a participant that times out starts a higher round, and sites report their state to it | `election.rs` | `campaign`, `on_elect` |
+//! | At a timeout, a missing vote aborts; in classic mode, one acknowledgement commits, unless an election has begun | `coordinator.rs` | `on_coordinator_timeout` |
+//! | A participant in doubt campaigns when its timer expires | `participant.rs` | `on_participant_timeout` |
+//! | The candidate starts a higher round; a site reports its state unless it has joined a still higher one | `election.rs` | `campaign`, `on_elect` |
+//! | **Election**: the candidate takes over once all operational sites (classic) or a majority (quorum) have reported, as `evaluate` below counts them | `election.rs` | `advance_election` |
 //! | Classic termination: commit if an operational site is pre-committed, else abort \[SkeenStonebraker83\] | `termination.rs` | `evaluate` |
 //! | Quorum termination: follow the newest attempt among a majority, else abort \[KeidarDolev98\] | `quorum_termination.rs` | `evaluate` |
 //! | The elected coordinator decides once its pre-commit or pre-abort is acknowledged | `election.rs` | `start_attempt`, `advance_election` |

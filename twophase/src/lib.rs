@@ -18,8 +18,9 @@
 //!
 //! | rule | file in `src/` | functions |
 //! |---|---|---|
-//! | **Election**: there is none; the configured coordinator asks every participant to prepare \[Gray78\] | `coordinator/first_phase.rs` | `on_begin`, `send_prepares` |
-//! | A participant forces a `Prepared` record, and then votes yes | `participant.rs` | `on_prepare`, `prepare` |
+//! | **Election**: there is none; the options name the coordinator, or let every node coordinate | `config.rs` | `coordinates` |
+//! | The coordinator asks every participant to prepare \[Gray78\] | `coordinator/first_phase.rs` | `on_begin`, `send_prepares` |
+//! | If its resource votes yes, a participant forces a `Prepared` record, and then sends the vote | `participant.rs` | `on_resource_vote`, `prepare` |
 //! | **Commit**: the coordinator commits if all vote yes, and aborts at the first no | `coordinator/first_phase.rs` | `count_vote` |
 //! | The coordinator aborts if a participant stays silent | `flow/resend.rs` | `on_vote_timeout` |
 //! | The decision is logged as the presumption requires, and then sent \[Mohan86\] | `coordinator/second_phase.rs` | `decide`, `write_decision` |

@@ -13,7 +13,7 @@ use consensus_core::{
 #[doc(hidden)]
 pub enum PlantedBug {
     /// A promise is sent before it is durable. After a power loss the acceptor accepts under an
-    /// older ballot, although it told a newer leader that it had accepted nothing.
+    /// older ballot, although it reported to a newer leader that it had accepted nothing.
     PromiseBeforeDisk,
     /// A new leader takes all values from the one promise with the highest ballot, instead of the
     /// highest ballot's value for each slot.

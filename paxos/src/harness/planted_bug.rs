@@ -8,7 +8,7 @@ use crate::{Paxos, slots::SlotId};
 #[doc(hidden)]
 pub enum PlantedBug {
     /// A promise is sent before it is durable. After a power loss, the acceptor accepts an older
-    /// ballot although it told a newer proposer that it had accepted nothing.
+    /// ballot although it reported to a newer proposer that it had accepted nothing.
     PromiseBeforeDisk,
     /// An acceptance is sent before it is durable, so a power loss can erase a chosen value.
     AcceptedBeforeDisk,

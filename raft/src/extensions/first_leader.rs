@@ -53,7 +53,7 @@ impl Raft {
         }
     }
 
-    /// Ends the chosen node's haste, which could now depose another node that has won.
+    /// Ends the chosen node's immediate campaigns, which could now depose another node that has won.
     pub(crate) fn end_first_campaign(&mut self) {
         self.first_election.take_if(|part| *part == FirstElection::Campaigns);
     }

@@ -199,7 +199,8 @@ impl TwoPhase {
         self.on_hello(from, boot, effects);
     }
 
-    /// The commit rule: aborts at the first no, and commits once no vote is missing \[Gray78\].
+    /// The commit rule: aborts at the first no, and commits once every participant has voted yes or
+    /// read-only \[Gray78\]. A `Ballot` is a vote here, unlike in Paxos.
     pub(super) fn count_vote(
         &mut self,
         from: NodeId,

@@ -14,7 +14,7 @@ pub enum PlantedBug {
     /// Misuse of `Early`: the client is notified of a commit that is not yet durable.
     WrongEarly,
     /// The coordinator forgets a commit after the first acknowledgement. A participant that is
-    /// still in doubt is then told that the transaction aborted.
+    /// still in doubt then learns that the transaction aborted.
     ForgetsEarly,
     /// An in-doubt participant aborts after a timeout.
     InDoubtTimesOut,
