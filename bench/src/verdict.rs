@@ -159,8 +159,8 @@ fn check_rate(evidence: &RunEvidence) -> Option<String> {
     let is_within_tolerance = (target_rate - achieved_rate).abs() <= RATE_TOLERANCE * target_rate;
     (!is_within_tolerance).then(|| {
         format!(
-            "rate: {achieved_rate:.1} operations per second of {target_rate:.1} requested; latency is that of \
-             an overloaded system"
+            "rate: {achieved_rate:.1} operations per second ended, with or without success, of \
+             {target_rate:.1} requested; latency is that of an overloaded system"
         )
     })
 }

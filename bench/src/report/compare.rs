@@ -433,7 +433,7 @@ fn unmatched_reason(run: &Run, second_groups: &[RunGroup<'_>]) -> String {
         |other: &&Run| is_repetition(&Run { load: other.load.clone(), ..run.clone() }, other);
     match second_groups.iter().map(RunGroup::first).find(differs_in_load) {
         Some(other) => format!(
-            "the loads differ ({}); measure both with the same load",
+            "the loads differ ({}); measure both with the same flags and release",
             run.load.differences(&other.load).join(", ")
         ),
         None => "only in the first".to_owned(),

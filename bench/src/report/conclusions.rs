@@ -8,7 +8,7 @@ use super::{
     caveats::COLD_KEY_WARNING_SHARE,
     conditions::{self, printable},
     group::{Family, RunGroup, TAIL_SCATTER, cohorts, groups},
-    model::{Report, Run},
+    model::{Report, Run, Setting},
     number::{decimals, format_factor, format_rate, join_with_and, micros, percent},
     search::search_results,
     sites::{OperationKind, SiteRow},
@@ -62,7 +62,15 @@ pub(super) fn from_groups(report: &Report, groups: &[RunGroup<'_>]) -> Vec<Strin
     sentences.extend(livelock_sentence(groups));
     sentences.extend(mixed_families_sentence(groups));
     sentences.extend(cold_keys_sentence(groups));
-    sentences.extend(invalid_runs_sentence(groups));
+    // Overload is the subject of a sweep of rates, not a defect of it.
+    let sweeps_rates = sweep.as_ref().is_some_and(|sweep| sweep.axis == Setting::Rate);
+    let is_overloaded = |group: &RunGroup<'_>| sweeps_rates && group.is_overloaded();
+    let overloaded_names = selected_names(groups, |g| is_unranked(g) && is_overloaded(g));
+    sentences.extend(overloaded_names.map(|names| format!("Overloaded: {names}.")));
+    let invalid_names = selected_names(groups, |g| is_unranked(g) && !is_overloaded(g));
+    sentences.extend(
+        invalid_names.map(|names| format!("Not ranked because of an invalid run: {names}.")),
+    );
     if sentences.is_empty() && groups.iter().all(|group| group.first().is_baseline()) {
         sentences.push("No algorithm was measured, so there is nothing to compare.".to_owned());
     }
@@ -129,10 +137,8 @@ fn safety_violation_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
     Some(format!("{names} violated a safety property; the figures are withheld."))
 }
 
-fn invalid_runs_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
-    let is_invalid = |g: &RunGroup<'_>| g.is_safe() && !g.is_valid() && !g.first().is_baseline();
-    let names = selected_names(groups, is_invalid)?;
-    Some(format!("Not ranked because of an invalid run: {names}."))
+fn is_unranked(group: &RunGroup<'_>) -> bool {
+    group.is_safe() && !group.is_valid() && !group.first().is_baseline()
 }
 
 fn mixed_families_sentence(groups: &[RunGroup<'_>]) -> Option<String> {
@@ -324,8 +330,9 @@ fn trend_sentence(sweep: &Sweep<'_>, panel: &Panel<'_>) -> Option<String> {
         });
     }
     if !unresolved_series.is_empty() {
-        changes
-            .push(format!("the change is not resolved for {}", join_with_and(&unresolved_series)));
+        let figure = if sweep.axis == Setting::Rate { " in p99" } else { "" };
+        let names = join_with_and(&unresolved_series);
+        changes.push(format!("the change{figure} is not resolved for {names}"));
     }
     let [low_phrase, high_phrase] =
         [low_value, high_value].map(|value| conditions::phrase(sweep.axis, value));

@@ -197,7 +197,7 @@ impl<'a> Sweep<'a> {
             (self.groups().any(|group| group.livelock_count() > 0), "×: livelock."),
             (
                 self.groups().any(|group| is_drawn(self.axis, group) && !group.is_valid()),
-                "Ring: overloaded; timeouts cut its latency short.",
+                "Ring: overloaded; its figures depend on the timeout and on the length of the run.",
             ),
             (self.groups().any(|group| !is_drawn(self.axis, group)), "Invalid runs are not drawn."),
         ];

@@ -150,9 +150,9 @@ pub(super) fn build_run_report(
         && overloaded(&counts_without_failures).is_some()
     {
         verdict.reasons.push(format!(
-            "timed out: {} operations beside {} that completed. Nodes finish those that they have started, so the rate may be higher with a longer --timeout",
+            "timed out: {} of {} operations. Nodes finish those that they have started, so the rate may be higher with a longer --timeout",
             counts.timeouts,
-            counts.done
+            counts.timeouts + counts.done
         ));
     }
     if let Some((target_rate, achieved_rate)) = rate_shortfall.filter(|_| !is_fault_free) {
@@ -395,7 +395,7 @@ mod tests {
         let plan = plan("--warmup 0 --duration 2");
         let timeout_note = |run: model::Run| {
             let mut reasons = run.verdict.reasons.into_iter();
-            reasons.find(|reason| reason.starts_with("timed out: 750 operations beside 250 "))
+            reasons.find(|reason| reason.starts_with("timed out: 750 of 1000 operations. "))
         };
         assert!(timeout_note(overloaded_run(&plan, 0)).is_some());
         let successes = (0..1_000).map(|ms| (ms, Outcome::Done, 1));

@@ -145,7 +145,11 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
         false => None,
     };
     let node_round_trip = nodes.max_peer_rtt();
-    nodes.stop().await?;
+    // A quiet run is one of many short ones, in which the shutdowns would take a tenth of the time.
+    match plan.is_quiet && plan.is_local() {
+        true => nodes.discard().await?,
+        false => nodes.stop().await?,
+    }
     super::history::export(plan, &records)?;
     let observations = Observations {
         contract,

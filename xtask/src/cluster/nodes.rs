@@ -486,6 +486,18 @@ impl Nodes {
         self.children.get(&node).and_then(Child::pid)
     }
 
+    /// Kills all nodes. In a graceful shutdown, a leader would wait for a successor that has left.
+    ///
+    /// # Errors
+    /// If a node has already exited.
+    pub(crate) async fn discard(mut self) -> anyhow::Result<()> {
+        let unexpected_exit = self.unexpected_exit();
+        for child in self.children.values_mut() {
+            child.kill().await;
+        }
+        unexpected_exit.map_or(Ok(()), Err)
+    }
+
     /// Shuts all nodes down gracefully.
     ///
     /// # Errors

@@ -337,6 +337,11 @@ pub(crate) fn validate(
             has_transactions(plan)
                 || plan.participant_count.unwrap_or(plan.node_count) == *first_count
         });
+        // In a list, all nodes are a number like the others.
+        for plan in plans.iter_mut() {
+            let count = plan.participant_count.unwrap_or(plan.node_count);
+            plan.participant_count = has_transactions(plan).then_some(count);
+        }
     }
     for plan in plans.iter() {
         let has_history = !has_transactions(plan) || plan.shard_count.is_some();

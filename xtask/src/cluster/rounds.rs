@@ -8,7 +8,7 @@ use std::time::Duration;
 
 const ROUND_COUNT: u32 = 5;
 const ROUND_WARMUP: Duration = Duration::from_millis(250);
-const ROUND_DURATION: Duration = Duration::from_millis(1_500);
+const ROUND_DURATION: Duration = Duration::from_secs(1);
 /// Any other flag may need longer runs: a fault has its time, and a slow link few operations.
 const NEUTRAL_FLAGS: [&str; 5] = ["--algorithm", "--json", "--no-baselines", "--out", "--seed"];
 

@@ -117,8 +117,8 @@ pub(crate) struct ReportFlags {
     #[arg(id = "mixed", long = "mixed", requires = "into")]
     pub(crate) allows_mixed_conditions: bool,
 
-    /// Also write the page's three charts as SVG files: report-load.svg, report-percentiles.svg and
-    /// report-timeline.svg
+    /// Also write the page's charts as SVG files: report-load.svg, report-percentiles.svg,
+    /// report-timeline.svg and, for a sweep, report-sweep.svg
     #[arg(long, conflicts_with = "table")]
     pub(crate) svg: bool,
 

@@ -108,7 +108,7 @@ fn machines_for_clients_share_one_load() {
     let load = "--algorithm raft --clients 5 --rate 100 --duration 1 --seed 7 --no-baselines";
     let hosts = format!("--hosts {} --ssh {}", hosts_file.display(), ssh.display());
     let shared = &cluster_runs(&format!("{load} {hosts}"), &directory)[0];
-    // The seed decides the schedule, whoever sends it.
+    // The seed decides the schedule, whichever machine sends it.
     assert_eq!(shared["operations"], cluster_runs(load, &directory)[0]["operations"]);
     assert_eq!(shared["hosts"]["machines"].as_array().map(Vec::len), Some(3), "{shared}");
     for round_trip in ["node_round_trip_us", "client_round_trip_us"] {

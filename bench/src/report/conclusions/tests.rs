@@ -115,6 +115,9 @@ fn a_sweep_of_rates_is_drawn_through_overload() {
     let svg = report.sweep_svg(&[Figure::Goodput]).unwrap();
     assert!(svg.contains("<title>raft, 4 000 /s offered: 2 000</title>"), "{svg}");
     assert!(svg.contains("Ring: overloaded") && !svg.contains("8 000 /s offered"), "{svg}");
+    let conclusions = report.conclusions().join(" ");
+    assert!(conclusions.contains("Overloaded: raft (open loop at 4 000 /s)."), "{conclusions}");
+    assert!(conclusions.contains("invalid run: raft (open loop at 8 000 /s)."), "{conclusions}");
 }
 
 #[test]

@@ -144,7 +144,7 @@ impl Overview {
         for (index, cell) in livelocks.cells.iter_mut().enumerate() {
             let retries = with_backoff[index].and_then(|group| Measure::Retries.median_of(group));
             if without_backoff[index].is_none() && retries == Some(0.0) {
-                *cell = Cell::without_bar(Some("never retries".to_owned()));
+                *cell = Cell::without_bar(Some("needs no back-off".to_owned()));
             }
         }
         let columns = vec![
@@ -388,7 +388,7 @@ fn describe_livelock(groups: &[Option<&RunGroup<'_>>]) -> Option<String> {
     }
     let mut text = "Livelock: with backoff=none, writes kept aborting each other.".to_owned();
     if !causes.is_empty() {
-        text.push_str(&format!(" For that, {}.", causes.join(", and ")));
+        text.push_str(&format!(" To livelock, {}.", causes.join(", and ")));
     }
     Some(text)
 }

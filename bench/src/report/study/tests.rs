@@ -264,7 +264,7 @@ fn the_overview_fits_a_terminal_and_survives_the_json_of_a_report() {
     let overview = Study::new("study", &experiments).overview().unwrap();
     let rows: Vec<_> = super::rows(&overview.answer()).collect();
     assert_eq!(rows[0], ["paxos", "1 000 000", "800 µs", "0 µs", "1 000", "0 (livelock)"]);
-    assert_eq!([&rows[1][5], &rows[2][5]], ["–", "never retries"]);
+    assert_eq!([&rows[1][5], &rows[2][5]], ["–", "needs no back-off"]);
     assert_eq!(rows[3][4], "1 000 (unfair)");
     let text = overview.to_text();
     assert!(text.contains("- Unfair: "), "{text}");

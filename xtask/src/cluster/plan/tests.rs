@@ -234,8 +234,11 @@ fn conflicts_rates_and_participants_take_lists() {
     let expected = ["raft, 2000 /s", "raft, 1000 /s", "echo, 2000 /s"];
     assert_eq!(titles("--algorithm raft --rate 2k,1k"), expected);
     let expected =
-        ["raft, participants: 2", "twophase, participants: 2", "twophase, participants: 3", "echo"];
-    assert_eq!(titles("--algorithm raft,2pc --participants 2,3"), expected);
+        ["raft, participants: 3", "twophase, participants: 2", "twophase, participants: 3", "echo"];
+    let line = "--algorithm raft,2pc --participants 2,3";
+    assert_eq!(titles(line), expected);
+    let counts = validated_plans(line).expect(line).into_iter().map(|plan| plan.participant_count);
+    assert!(counts.eq([None, Some(2), Some(3), None]));
     let error = validated_plans("--conflicts 10 --keys 64").expect_err("64 clients").to_string();
     assert!(error.contains("raise --keys"), "{error}");
 }
