@@ -285,6 +285,28 @@ fn only_a_queue_that_is_far_too_long_serves_its_newest_call() {
 }
 
 #[test]
+fn a_reserve_for_small_calls_admits_few_large_ones() {
+    let admitted_count = |body_bytes| {
+        let mut admission = CallAdmission::new(BusyWindows::default());
+        let mut now = Time::ZERO;
+        for _ in 0..500 {
+            assert_eq!(admission.judge(now, 0, now + SECOND), Verdict::Admit);
+            admission.on_admitted(now, CallId(0), 0);
+            now = now + MS / 4;
+            admission.on_ended(now, CallId(0), true);
+            admission.on_batch_ended(now, 0, MS);
+        }
+        let is_admitted = |id: &u64| {
+            let verdict = admission.judge(now, 0, now + SECOND);
+            admission.on_admitted(now, CallId(*id), body_bytes);
+            verdict == Verdict::Admit
+        };
+        (0..).take_while(is_admitted).count()
+    };
+    assert_eq!([admitted_count(0), admitted_count(2_000)], [3_000, 22]);
+}
+
+#[test]
 fn the_latency_of_a_past_outage_rejects_no_calls() {
     let mut admission = CallAdmission::new(BusyWindows::default());
     let mut now = Time::ZERO;
@@ -359,7 +381,9 @@ fn a_long_link_serves_a_load_from_its_start() {
 
 #[test]
 fn a_disk_that_becomes_slow_fails_no_call() {
-    for (delay_millis, stall_millis) in [(100, 0), (400, 0), (400, 500), (400, 1_000), (700, 0)] {
+    for (delay_millis, stall_millis) in
+        [(100, 0), (400, 0), (400, 500), (400, 1_000), (700, 0), (1_200, 0)]
+    {
         for slow_from in [1_500, 2_900].map(|millis| Time::ZERO + millis * MS) {
             let (delay, stall) = (delay_millis * MS, stall_millis * MS);
             let outcome = run_open_loop(2 * SECOND, Path { delay, stall, slow_from, ..INSTANT });

@@ -7,7 +7,7 @@
 //! high, it drains its own queue, and takes the latency that remains as the base.
 //!
 //! A stall raises the latency too, but its queue dissolves without a drain. As in CoDel, a queue
-//! counts only if it stands: it is there at the end of two rounds, or already makes calls late.
+//! counts only if it stands: it is there in two rounds, or already makes calls late.
 //!
 //! A transaction holds its locks while it queues, so a queue also multiplies the conflicts, whose
 //! retries add to the load. While conflicts are frequent, the window allows a shorter queue.
@@ -43,6 +43,8 @@ const OPEN_CALLS_MIN: usize = 4;
 const RATE_DECAY: f64 = 0.75;
 /// The longest queue that a window without pressure leaves room for.
 const RESERVE_MAX: Duration = Duration::from_millis(1_500);
+/// A call makes up to four writes in sequence, and each waits for the sync before its own.
+const SYNCS_PER_CALL_MAX: u32 = 8;
 /// The resolution of the runtime's timers.
 const GAP_MIN: Duration = Duration::from_millis(1);
 /// How long a low latency shows that the path can be fast. BBR keeps its minimum for as long.
@@ -96,6 +98,14 @@ struct Drain {
     previous_limit: u64,
 }
 
+/// Room beyond what the window has been seen to carry, in case the present load meets a stall.
+#[derive(Clone, Copy, Debug)]
+struct Reserve {
+    previous_limit: u64,
+    /// The mean cost of that load's calls.
+    call_cost: u64,
+}
+
 /// The lowest value of the current and the previous [`MINIMUM_PERIOD`].
 #[derive(Debug, Default)]
 struct RecentMinimum {
@@ -136,9 +146,10 @@ pub(super) struct Window {
     rate: f64,
     /// The longest round trip to a peer.
     round_trip: Duration,
+    sync_time: Duration,
     /// Whether the latency has risen under load since the window was last idle.
     has_seen_queue: bool,
-    /// Whether there was a queue at the end of the last round.
+    /// Whether the last round held calls back, or ended with a long queue.
     had_queue: bool,
     /// The mean timeout of the latest calls.
     timeout: Duration,
@@ -151,6 +162,7 @@ pub(super) struct Window {
     aborted_cost: u64,
     round: Round,
     drain: Option<Drain>,
+    reserve: Option<Reserve>,
     /// When a call was last admitted or ended.
     last_progress_at: Time,
     last_result_at: Option<Time>,
@@ -173,6 +185,7 @@ impl Window {
             lowest_latency: RecentMinimum::default(),
             rate: 0.0,
             round_trip: Duration::ZERO,
+            sync_time: Duration::ZERO,
             has_seen_queue: false,
             had_queue: true,
             timeout: Duration::ZERO,
@@ -182,6 +195,7 @@ impl Window {
             aborted_cost: 0,
             round: Round::default(),
             drain: None,
+            reserve: None,
             last_progress_at: Time::ZERO,
             last_result_at: None,
             stall_count: 0,
@@ -271,6 +285,14 @@ impl Window {
         self.may_exceed_limit = false;
         let is_first = !self.exceeds_minimum();
         self.round.exceeded_minimum |= !is_first;
+        // The rate of small calls, such as those that open sessions, says nothing about large ones.
+        let (open_cost, open_count) = (self.open_cost, self.open_count as u64);
+        if !is_first
+            && let Some(reserve) =
+                self.reserve.take_if(|reserve| open_cost > 4 * reserve.call_cost * open_count)
+        {
+            self.limit = self.limit.min(reserve.previous_limit);
+        }
         self.last_progress_at = now;
         Charge { admitted_at: now, cost, is_first }
     }
@@ -342,6 +364,7 @@ impl Window {
     /// Raises the limit of a window without a current measurement, such as that of a new leader. A
     /// slow path holds more calls without a queue, and a window takes longer to grow on it.
     pub(super) fn fit_path(&mut self, now: Time, round_trip: Duration, sync_time: Duration) {
+        self.sync_time = sync_time;
         // A write waits for the sync in progress, and then for its own.
         let disk_delay = if self.is_idle(now) { 2 * sync_time } else { Duration::ZERO };
         let delay = disk_delay + if self.rate == 0.0 { round_trip } else { Duration::ZERO };
@@ -420,13 +443,18 @@ impl Window {
 
         let allowed_latency = self.allowed_latency;
         let has_pressure = round.was_full || has_conflicts;
-        // A load that is not held back may use more of its timeout.
-        let tolerance = if has_pressure { Duration::ZERO } else { self.timeout / 2 };
-        let has_queue = self.latency.min(round.last_latency) > allowed_latency.max(tolerance);
+        // A load that is not held back may use more of its timeout, and its last calls show whether
+        // the queue of a stall has dissolved.
+        let has_queue = has_pressure
+            || self.latency.min(round.last_latency) > allowed_latency.max(self.usable_timeout());
         let had_queue = mem::replace(&mut self.had_queue, has_queue);
-        let is_standing = has_queue && (had_queue || self.latency > self.usable_timeout());
-        if !has_queue && !has_pressure {
-            self.keep_reserve(now, &round);
+        let is_standing = had_queue || self.latency > self.usable_timeout();
+        self.reserve.take_if(|_| has_pressure);
+        if !has_queue {
+            let limit = self.reserve.map_or(self.limit, |reserve| reserve.previous_limit);
+            let call_cost = round.completed_cost / round.completed_count;
+            self.reserve = Some(Reserve { previous_limit: limit, call_cost });
+            self.limit = self.limit.max(cost_for(self.reserved_time()));
         } else if self.latency <= allowed_latency {
             if round.was_full {
                 // Slightly too much, so that a drain follows and corrects a base that is too high.
@@ -442,18 +470,18 @@ impl Window {
             let without_loss = allowed_latency - round_trip.min(allowed_latency / 2);
             self.limit = cost_for(without_loss / 2).min(self.limit);
         }
-    }
-
-    /// Keeps room for the present load, in case the path stalls or becomes slower.
-    fn keep_reserve(&mut self, now: Time, round: &Round) {
-        let room = self.latency.min(self.allowed_latency) + self.usable_timeout().min(RESERVE_MAX);
-        self.limit = self.limit.max((self.rate * room.as_secs_f64()) as u64);
-        if self.latency > self.allowed_latency {
-            // Unless it has stalled, the path carries less than it did.
+        if self.latency.max(round.last_latency) > allowed_latency {
+            // Unless it has stalled, the path carries less than the reserve assumes.
             let working_time = now.since(round.started_at).saturating_sub(round.longest_stall);
-            let cost = round.completed_cost as f64 * room.div_duration_f64(working_time);
+            let cost =
+                round.completed_cost as f64 * self.reserved_time().div_duration_f64(working_time);
             self.limit = self.limit.min(cost as u64);
         }
+    }
+
+    /// The latency of the present load if the path stalls or becomes slower, as far as calls survive that.
+    fn reserved_time(&self) -> Duration {
+        self.latency.min(self.allowed_latency) + self.usable_timeout().min(RESERVE_MAX)
     }
 
     /// Whether the round would give too low a base: the first calls to complete are the fastest kind.
@@ -482,9 +510,10 @@ impl Window {
 
     /// Groups that share a link see each other's queues as the base, and would outbid each other
     /// until all calls are late. With a common maximum they drain together. Only a path that has not
-    /// been fast lately may exceed it.
+    /// been fast lately may exceed it, or one whose disk explains the latency.
     fn latency_max(&self) -> Duration {
-        (self.timeout / 3).max(self.lowest_latency.get() * 5 / 4).max(ROUND_MIN)
+        let disk_latency = (SYNCS_PER_CALL_MAX * self.sync_time).min(self.usable_timeout());
+        (self.timeout / 3).max(disk_latency).max(self.lowest_latency.get() * 5 / 4).max(ROUND_MIN)
     }
 
     /// The latency beyond which some calls are probably late.

@@ -82,7 +82,6 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             self.stretched_timers.shorten(now, &self.timeout_scaler, &mut self.timers);
             self.protocol.set_round_trip(self.timeout_scaler.round_trip());
             self.counters.round_trip_ns.set_duration(self.timeout_scaler.round_trip());
-            self.counters.sync_time_ns.set_duration(self.timeout_scaler.sync_time(now));
         }
         let mut changes = self.effects.take_timers();
         while let Some((timer, delay_range)) = changes.next() {
