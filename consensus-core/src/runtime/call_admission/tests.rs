@@ -285,7 +285,7 @@ fn only_a_queue_that_is_far_too_long_serves_its_newest_call() {
 }
 
 #[test]
-fn a_reserve_for_small_calls_admits_few_large_ones() {
+fn a_window_that_has_carried_small_calls_admits_few_large_ones() {
     let admitted_count = |body_bytes| {
         let mut admission = CallAdmission::new(BusyWindows::default());
         let mut now = Time::ZERO;
@@ -303,7 +303,7 @@ fn a_reserve_for_small_calls_admits_few_large_ones() {
         };
         (0..).take_while(is_admitted).count()
     };
-    assert_eq!([admitted_count(0), admitted_count(2_000)], [3_000, 22]);
+    assert_eq!([admitted_count(0), admitted_count(2_000)], [3_000, 15]);
 }
 
 #[test]

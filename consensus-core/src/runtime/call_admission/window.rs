@@ -45,6 +45,8 @@ const RATE_DECAY: f64 = 0.75;
 const RESERVE_MAX: Duration = Duration::from_millis(1_500);
 /// A call makes up to four writes in sequence, and each waits for the sync before its own.
 const SYNCS_PER_CALL_MAX: u32 = 8;
+/// Fewer large calls may be part of a mixed load.
+const LARGE_CALLS_IN_A_ROW: u32 = 8;
 /// The resolution of the runtime's timers.
 const GAP_MIN: Duration = Duration::from_millis(1);
 /// How long a low latency shows that the path can be fast. BBR keeps its minimum for as long.
@@ -96,14 +98,6 @@ struct Drain {
     /// If all calls are prompt until then, the cause of the cut has passed.
     ends_at: Time,
     previous_limit: u64,
-}
-
-/// Room beyond what the window has been seen to carry, in case the present load meets a stall.
-#[derive(Clone, Copy, Debug)]
-struct Reserve {
-    previous_limit: u64,
-    /// The mean cost of that load's calls.
-    call_cost: u64,
 }
 
 /// The lowest value of the current and the previous [`MINIMUM_PERIOD`].
@@ -162,7 +156,9 @@ pub(super) struct Window {
     aborted_cost: u64,
     round: Round,
     drain: Option<Drain>,
-    reserve: Option<Reserve>,
+    /// The moving average of the completed calls' cost, and how many calls in a row were far larger.
+    call_cost: u64,
+    large_count: u32,
     /// When a call was last admitted or ended.
     last_progress_at: Time,
     last_result_at: Option<Time>,
@@ -195,7 +191,8 @@ impl Window {
             aborted_cost: 0,
             round: Round::default(),
             drain: None,
-            reserve: None,
+            call_cost: 0,
+            large_count: 0,
             last_progress_at: Time::ZERO,
             last_result_at: None,
             stall_count: 0,
@@ -273,8 +270,7 @@ impl Window {
         if self.is_idle(now) {
             self.has_seen_queue = false;
             // An idle time would lower the measured rate.
-            let Round { timeout_count, timeout_sum, .. } = self.round;
-            self.round = Round { started_at: now, timeout_count, timeout_sum, ..Round::default() };
+            self.restart_round(now);
         }
         if self.is_empty() {
             self.busy_windows.0.fetch_add(1, Relaxed);
@@ -284,17 +280,33 @@ impl Window {
         self.open_count += 1;
         self.may_exceed_limit = false;
         let is_first = !self.exceeds_minimum();
+        self.note_size(now, cost);
         self.round.exceeded_minimum |= !is_first;
-        // The rate of small calls, such as those that open sessions, says nothing about large ones.
-        let (open_cost, open_count) = (self.open_cost, self.open_count as u64);
-        if !is_first
-            && let Some(reserve) =
-                self.reserve.take_if(|reserve| open_cost > 4 * reserve.call_cost * open_count)
-        {
-            self.limit = self.limit.min(reserve.previous_limit);
-        }
         self.last_progress_at = now;
         Charge { admitted_at: now, cost, is_first }
+    }
+
+    /// Measures again if the calls have become far larger. The rate of small calls, such as those that
+    /// open sessions, says little about that of large ones.
+    fn note_size(&mut self, now: Time, cost: u64) {
+        let is_large = self.call_cost > 0 && cost > 4 * self.call_cost;
+        self.large_count = if is_large { self.large_count.saturating_add(1) } else { 0 };
+        if self.large_count == LARGE_CALLS_IN_A_ROW {
+            let initial_limit = self.limit_for(self.round_trip + 2 * self.sync_time);
+            self.limit = self.limit.min(self.open_cost.max(initial_limit));
+            self.rate = 0.0;
+            self.restart_round(now);
+        }
+    }
+
+    fn restart_round(&mut self, now: Time) {
+        let Round { timeout_count, timeout_sum, .. } = self.round;
+        self.round = Round { started_at: now, timeout_count, timeout_sum, ..Round::default() };
+    }
+
+    /// The limit for an unmeasured path that has this delay without any load.
+    fn limit_for(&self, delay: Duration) -> u64 {
+        self.minimum().0 * delay.div_duration_f64(LATENCY_ALLOWED_MIN) as u64
     }
 
     fn exceeds_minimum(&self) -> bool {
@@ -323,6 +335,10 @@ impl Window {
     pub(super) fn complete(&mut self, now: Time, charge: Charge) {
         self.release(now, charge);
         self.last_result_at = Some(now);
+        self.call_cost = match self.call_cost {
+            0 => charge.cost,
+            mean => (7 * mean + charge.cost) / 8,
+        };
         if self.stalled_at.take_if(|stalled_at| charge.admitted_at >= *stalled_at).is_some() {
             // The calls that this one has overtaken are not in a queue.
             self.limit = self.limit.max(self.open_cost + charge.cost);
@@ -369,8 +385,7 @@ impl Window {
         let disk_delay = if self.is_idle(now) { 2 * sync_time } else { Duration::ZERO };
         let delay = disk_delay + if self.rate == 0.0 { round_trip } else { Duration::ZERO };
         if delay >= LATENCY_ALLOWED_MIN {
-            let factor = delay.div_duration_f64(LATENCY_ALLOWED_MIN);
-            self.limit = self.limit.max(self.minimum().0 * factor as u64);
+            self.limit = self.limit.max(self.limit_for(delay));
             self.allowed_latency = self.allowed_latency.max(disk_delay * 3 / 2);
         }
     }
@@ -449,11 +464,7 @@ impl Window {
             || self.latency.min(round.last_latency) > allowed_latency.max(self.usable_timeout());
         let had_queue = mem::replace(&mut self.had_queue, has_queue);
         let is_standing = had_queue || self.latency > self.usable_timeout();
-        self.reserve.take_if(|_| has_pressure);
         if !has_queue {
-            let limit = self.reserve.map_or(self.limit, |reserve| reserve.previous_limit);
-            let call_cost = round.completed_cost / round.completed_count;
-            self.reserve = Some(Reserve { previous_limit: limit, call_cost });
             self.limit = self.limit.max(cost_for(self.reserved_time()));
         } else if self.latency <= allowed_latency {
             if round.was_full {
