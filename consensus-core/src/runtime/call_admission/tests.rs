@@ -413,6 +413,16 @@ fn a_new_leader_with_a_slow_disk_serves_the_load_from_its_start() {
 }
 
 #[test]
+fn transactions_that_wait_for_many_slow_syncs_are_not_throttled() {
+    for delay in [1_200 * MS, 1_400 * MS, 1_600 * MS] {
+        let slow_from = Time::ZERO + SECOND;
+        let path = Path { delay, batch_interval: 200 * MS, slow_from, ..INSTANT };
+        let outcome = run_open_loop(3 * SECOND, path);
+        assert_eq!((outcome.rejected, outcome.late), (0, 0), "{delay:?}: {outcome:?}");
+    }
+}
+
+#[test]
 fn a_link_that_becomes_too_thin_for_its_load_keeps_its_goodput() {
     let path = Path { work: 4 * MS, slow_from: Time::ZERO + SECOND, ..FULL_LINK };
     let outcome = run_open_loop(SECOND, path);

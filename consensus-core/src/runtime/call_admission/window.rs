@@ -6,8 +6,8 @@
 //! the disks and the calls, so the window measures it the way BBR does: when the latency is too
 //! high, it drains its own queue, and takes the latency that remains as the base.
 //!
-//! A stall raises the latency too, but its queue dissolves without a drain. As in CoDel, a queue
-//! counts only if it stands: it is there in two rounds, or already makes calls late.
+//! A stall raises the latency too, but its queue dissolves without a drain. A load that the window
+//! has not held back is therefore left alone until its calls come close to their timeout.
 //!
 //! A transaction holds its locks while it queues, so a queue also multiplies the conflicts, whose
 //! retries add to the load. While conflicts are frequent, the window allows a shorter queue.
@@ -42,9 +42,10 @@ const OPEN_CALLS_MIN: usize = 4;
 /// How much of a past round's rate still counts in the next.
 const RATE_DECAY: f64 = 0.75;
 /// The longest queue that a window without pressure leaves room for.
-const RESERVE_MAX: Duration = Duration::from_millis(1_500);
-/// A call makes up to four writes in sequence, and each waits for the sync before its own.
-const SYNCS_PER_CALL_MAX: u32 = 8;
+const RESERVE_MAX: Duration = Duration::from_millis(2_500);
+/// A transaction takes up to four writes in sequence, and each waits for the sync before its own.
+/// One more write is the margin.
+const SYNCS_PER_CALL_MAX: u32 = 10;
 /// Fewer large calls may be part of a mixed load.
 const LARGE_CALLS_IN_A_ROW: u32 = 8;
 /// The resolution of the runtime's timers.
@@ -143,8 +144,6 @@ pub(super) struct Window {
     sync_time: Duration,
     /// Whether the latency has risen under load since the window was last idle.
     has_seen_queue: bool,
-    /// Whether the last round held calls back, or ended with a long queue.
-    had_queue: bool,
     /// The mean timeout of the latest calls.
     timeout: Duration,
     /// The service's total of conflicts at the start of the round.
@@ -183,7 +182,6 @@ impl Window {
             round_trip: Duration::ZERO,
             sync_time: Duration::ZERO,
             has_seen_queue: false,
-            had_queue: true,
             timeout: Duration::ZERO,
             conflict_count: 0,
             has_conflicts: false,
@@ -456,14 +454,12 @@ impl Window {
             self.allowed_latency = allowance;
         }
 
-        let allowed_latency = self.allowed_latency;
+        let allowed_latency = self.allowed_latency.max(self.disk_latency());
         let has_pressure = round.was_full || has_conflicts;
         // A load that is not held back may use more of its timeout, and its last calls show whether
         // the queue of a stall has dissolved.
         let has_queue = has_pressure
             || self.latency.min(round.last_latency) > allowed_latency.max(self.usable_timeout());
-        let had_queue = mem::replace(&mut self.had_queue, has_queue);
-        let is_standing = had_queue || self.latency > self.usable_timeout();
         if !has_queue {
             self.limit = self.limit.max(cost_for(self.reserved_time()));
         } else if self.latency <= allowed_latency {
@@ -475,11 +471,13 @@ impl Window {
                     has_gained_rate && self.latency < previous_latency * 33 / 32;
                 self.grow_by(if has_spare_capacity { step.max(self.limit / 2) } else { step });
             }
-        } else if is_standing && round.exceeded_minimum {
+        } else if round.exceeded_minimum {
             let ends_at = now + 4 * self.latency;
             self.drain = Some(Drain { started_at: now, ends_at, previous_limit: self.limit });
             let without_loss = allowed_latency - round_trip.min(allowed_latency / 2);
-            self.limit = cost_for(without_loss / 2).min(self.limit);
+            // Less than the base empties the queue. Far less would leave a long link idle.
+            let base = self.lowest_latency.get().min(allowed_latency).min(3 * round_trip);
+            self.limit = cost_for((without_loss / 2).max(base * 3 / 4)).min(self.limit);
         }
         if self.latency.max(round.last_latency) > allowed_latency {
             // Unless it has stalled, the path carries less than the reserve assumes.
@@ -523,8 +521,17 @@ impl Window {
     /// until all calls are late. With a common maximum they drain together. Only a path that has not
     /// been fast lately may exceed it, or one whose disk explains the latency.
     fn latency_max(&self) -> Duration {
-        let disk_latency = (SYNCS_PER_CALL_MAX * self.sync_time).min(self.usable_timeout());
-        (self.timeout / 3).max(disk_latency).max(self.lowest_latency.get() * 5 / 4).max(ROUND_MIN)
+        let fast_latency = self.lowest_latency.get() * 5 / 4;
+        (self.timeout / 3).max(self.disk_latency()).max(fast_latency).max(ROUND_MIN)
+    }
+
+    /// The latency that the disk may cause without any queue.
+    fn disk_latency(&self) -> Duration {
+        // Shorter syncs may be the effect of the load.
+        if self.sync_time < ROUND_MIN {
+            return Duration::ZERO;
+        }
+        (SYNCS_PER_CALL_MAX * self.sync_time).min(self.usable_timeout())
     }
 
     /// The latency beyond which some calls are probably late.
