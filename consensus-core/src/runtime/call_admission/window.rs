@@ -73,8 +73,9 @@ struct Round {
     started_at: Time,
     completed_cost: u64,
     completed_count: u64,
-    /// How long after the start a call last completed, and the longest time in which none did.
+    /// The time from the start of the round to its latest completion.
     last_completion: Duration,
+    /// The longest time without a completion.
     longest_stall: Duration,
     /// The number of completed calls that were not prompt, and the sum of their latencies.
     slow_count: u32,
@@ -155,8 +156,9 @@ pub(super) struct Window {
     aborted_cost: u64,
     round: Round,
     drain: Option<Drain>,
-    /// The moving average of the completed calls' cost, and how many calls in a row were far larger.
+    /// The moving average of the completed calls' cost.
     call_cost: u64,
+    /// The number of consecutive admitted calls that cost far more.
     large_count: u32,
     /// When a call was last admitted or ended.
     last_progress_at: Time,
@@ -488,7 +490,7 @@ impl Window {
         }
     }
 
-    /// The latency of the present load if the path stalls or becomes slower, as far as calls survive that.
+    /// How much of the present load the window keeps room for, in case the path stalls.
     fn reserved_time(&self) -> Duration {
         self.latency.min(self.allowed_latency) + self.usable_timeout().min(RESERVE_MAX)
     }
