@@ -36,7 +36,7 @@ impl MultiPaxos {
     pub(crate) fn promise(&mut self, ballot: Ballot, effects: &mut Effects<Self>) {
         debug_assert!(ballot > self.promised, "promises only rise");
         self.promised = ballot;
-        self.campaigns_first = false;
+        self.first_election = None;
         self.lease_grant = None;
         self.leader_chosen = Index::ZERO;
         // A pending acknowledgement belongs to the old ballot. Sent under the new one, it would

@@ -108,8 +108,8 @@ pub struct MultiPaxos {
     pub(crate) heartbeats: HeartbeatState,
     /// Idle rounds after which a leader offers to quiesce. `None` disables quiescence.
     pub(crate) quiesce_after_rounds: Option<u8>,
-    /// This node should win the first election. Cleared once it has promised or knows a leader.
-    pub(crate) campaigns_first: bool,
+    /// Cleared once this node has promised or knows a leader.
+    pub(crate) first_election: Option<crate::extensions::first_leader::FirstElection>,
     /// On a quiesced follower: the newest round whose offer it accepted.
     pub(crate) quiesced_round: Option<u64>,
 }
@@ -180,7 +180,7 @@ impl Protocol for MultiPaxos {
     }
 
     fn set_first_leader(&mut self, node: NodeId) {
-        self.campaigns_first = node == self.config.node && self.config.options.elections;
+        self.first_election = self.first_election_part(node);
     }
 
     fn status(&self) -> Status {
@@ -235,6 +235,7 @@ impl MultiPaxos {
             Message::Heartbeat { round } => {
                 if self.compare_settings(from, Settings::decode(round)) {
                     self.on_heartbeat(from, Heartbeat::decode(round), effects);
+                    self.greet_if_first(from, effects);
                 }
             }
             Message::Alive { round, promised, leader, chosen } => {

@@ -234,7 +234,7 @@ impl Recovery {
             leader_ballot: Ballot::ZERO,
             reported_leader: None,
             quiesce_after_rounds: None,
-            campaigns_first: false,
+            first_election: None,
             quiesced_round: None,
         }
     }

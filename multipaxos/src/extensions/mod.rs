@@ -1,6 +1,6 @@
 //! What a production system needs beyond the paper's core algorithm.
 
-mod first_leader;
+pub(crate) mod first_leader;
 pub(crate) mod group;
 pub(crate) mod identity;
 pub(crate) mod lease;

@@ -521,7 +521,8 @@ impl MultiPaxos {
         self.heartbeats.campaign_postponed &= observed_leader == Ballot::ZERO;
         let candidate_is_active = self.heartbeats.candidate.end_round();
         let is_backing_off = self.heartbeats.duel.end_round(observed_leader != Ballot::ZERO);
-        let suppress_campaign = candidate_is_active
+        let suppress_campaign = self.yield_to_first_leader()
+            || candidate_is_active
             || is_backing_off
             || !self.heartbeats.quorum_connected
             || !self.config.options.elections
@@ -532,7 +533,7 @@ impl MultiPaxos {
             }
         } else if !core::mem::replace(&mut self.heartbeats.campaign_timer_set, true) {
             let (delay_min, delay_max) = self.config.options.campaign.clone().into_inner();
-            let delay_max = if self.campaigns_first { delay_min } else { delay_max };
+            let delay_max = if self.campaigns_first() { delay_min } else { delay_max };
             effects.set_timer(Timer::Campaign, delay_min..=delay_max);
         }
     }
@@ -603,7 +604,7 @@ impl MultiPaxos {
             return;
         }
         self.reported_leader = Some((epoch, leader));
-        self.campaigns_first &= leader.is_none();
+        self.first_election.take_if(|_| leader.is_some());
         let event = Event::LeaderChanged { epoch: epoch.into(), leader };
         // Wait for the disk: the application must not treat a node with a hung disk as the leader.
         match leader {

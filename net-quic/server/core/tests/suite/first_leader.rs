@@ -1,9 +1,10 @@
 //! The first election after a start, in both replicated logs. No timer expires by itself here.
 
 use consensus_core::{
-    Algorithm, Boot, Effects, Input, Lsn, Members, NodeId, Protocol, Time, sim::bare::Bare,
+    Algorithm, Boot, Effects, Input, Lsn, Members, NodeId, Outlet, Protocol, Stepper, Time,
+    sim::bare::Bare,
 };
-use multipaxos::MultiPaxos;
+use multipaxos::{Message, MultiPaxos};
 use raft::{Raft, Timer};
 use std::time::Duration;
 
@@ -68,4 +69,54 @@ fn another_raft_node_has_the_usual_timeout_from_its_first_contact() {
     assert!(election_delay(Some(NodeId(3)), false) > usual_delay + Duration::from_secs(10));
     assert_eq!(election_delay(Some(NodeId(3)), true), usual_delay);
     assert_eq!(election_delay(Some(NodeId(9)), false), usual_delay, "not a voter");
+}
+
+fn new_multipaxos_node(first_leader: Option<NodeId>) -> MultiPaxos {
+    let members = Members::new(NODES).expect("distinct nodes");
+    let config = MultiPaxos::config(&Default::default(), &members, NodeId(1)).expect("it fits");
+    let mut node = <MultiPaxos as Protocol>::recover(config, Boot(1), []).expect("an empty disk");
+    first_leader.into_iter().for_each(|first_leader| choose(&mut node, first_leader));
+    node
+}
+
+#[derive(Default)]
+struct HeartbeatReceivers(Vec<NodeId>);
+
+impl<E> Outlet<Message, E> for HeartbeatReceivers {
+    fn message(&mut self, to: NodeId, message: Message) {
+        self.0.extend(matches!(message, Message::Heartbeat { .. }).then_some(to));
+    }
+    fn event(&mut self, _: E) {}
+    fn release(&mut self, _: Lsn) {}
+}
+
+#[test]
+fn the_chosen_multipaxos_node_repeats_its_heartbeat_to_a_peer_that_appears() {
+    for (first_leader, expected) in [(NodeId(1), &[2, 3, 2][..]), (NodeId(3), &[2, 3])] {
+        let mut node = new_multipaxos_node(Some(first_leader));
+        let (mut stepper, mut receivers) = (Stepper::new(Lsn::ZERO), HeartbeatReceivers::default());
+        let heartbeat =
+            Input::Receive { from: NodeId(2), message: Message::Heartbeat { round: 1 } };
+        stepper.step(&mut node, Time::ZERO, [Input::Start, heartbeat], &mut receivers);
+        assert_eq!(receivers.0.iter().map(|node| node.0).collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
+fn another_multipaxos_node_waits_one_round_for_the_chosen_one() {
+    let rounds_before_campaign = |first_leader: Option<NodeId>| {
+        let mut node = new_multipaxos_node(first_leader);
+        let mut effects = Effects::new(Lsn::ZERO);
+        node.handle(Time::ZERO, Input::Start, &mut effects);
+        (1..10).find(|&round| {
+            let (promised, leader, chosen) = Default::default();
+            let message = Message::Alive { round, promised, leader, chosen };
+            node.handle(Time::ZERO, Input::Receive { from: NodeId(2), message }, &mut effects);
+            node.handle(Time::ZERO, Input::Timer(multipaxos::Timer::Heartbeat), &mut effects);
+            effects.take_timers().any(|(timer, _)| timer == multipaxos::Timer::Campaign)
+        })
+    };
+    assert_eq!(rounds_before_campaign(None), Some(1));
+    assert_eq!(rounds_before_campaign(Some(NodeId(3))), Some(2));
+    assert_eq!(rounds_before_campaign(Some(NodeId(9))), Some(1), "not a voter");
 }
