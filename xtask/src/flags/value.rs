@@ -11,7 +11,7 @@ pub(crate) fn count<T: TryFrom<u64>>(
     range: RangeInclusive<u64>,
 ) -> impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static {
     let parse = lenient::count(range);
-    move |text| reject_thousands_point(text).and_then(|()| parse(text))
+    move |text| reject_thousands_point(text, false).and_then(|()| parse(text))
 }
 
 /// A number of bytes, such as `65536` or `64KiB`, within a range.
@@ -19,7 +19,7 @@ pub(crate) fn size<T: TryFrom<u64>>(
     range: RangeInclusive<u64>,
 ) -> impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static {
     let parse = lenient::size(range);
-    move |text| reject_thousands_point(text).and_then(|()| parse(text))
+    move |text| reject_thousands_point(text, false).and_then(|()| parse(text))
 }
 
 /// One rate, or several separated by commas.
@@ -31,7 +31,7 @@ pub(crate) fn rates(text: &str) -> Result<Box<[f64]>, String> {
             "the comma is ambiguous; write {thousands}{rest} for one rate, or {thousands}.0,{rest} for two"
         ));
     }
-    list(|word| reject_thousands_point(word).and_then(|()| rate(word)))(text)
+    list(|word| reject_thousands_point(word, true).and_then(|()| rate(word)))(text)
 }
 
 /// A percentage up to 100, as a share from 0 to 1. The `%` sign is optional.
@@ -44,12 +44,17 @@ pub(crate) fn percent_as_share(text: &str) -> Result<f64, String> {
 
 /// Much of the world writes ten thousand as `10.000`. A number with a multiplier, such as `1.500k`,
 /// is a fraction everywhere.
-fn reject_thousands_point(text: &str) -> Result<(), String> {
+fn reject_thousands_point(text: &str, allows_fraction: bool) -> Result<(), String> {
     let text = text.trim();
     let number = ["/s", "ops", "B"].iter().fold(text, |text, unit| text.trim_end_matches(unit));
     let Some((thousands, rest)) = split_thousands(number.trim_end(), '.') else {
         return Ok(());
     };
+    if !allows_fraction && rest != "000" {
+        return Err(format!(
+            "`{text}` is not a whole number; write {thousands}{rest} without the point"
+        ));
+    }
     let decimal = format!("{thousands}.{rest}");
     let decimal = match decimal.trim_end_matches('0').trim_end_matches('.') {
         shorter if shorter != decimal => shorter.to_owned(),
@@ -75,6 +80,8 @@ mod tests {
         let parse_count = count::<u64>(1..=1 << 30);
         let expected = "`10.000` may be 10000 or 10; write one of them";
         assert_eq!(parse_count("10.000"), Err(expected.to_owned()));
+        let expected = "`1.024` is not a whole number; write 1024 without the point";
+        assert_eq!(parse_count("1.024"), Err(expected.to_owned()));
         assert!(size::<u32>(16..=1 << 20)("64.000 B").is_err());
         for text in ["2.500", "2.500/s", "100,2.000", "2,500", "10,000"] {
             assert!(rates(text).is_err(), "{text}");
