@@ -8,6 +8,7 @@
 //!
 //! The rule applies to calls with a deadline. Without one, a node cannot tell when work is wasted.
 
+mod measurements;
 #[cfg(test)]
 mod tests;
 mod window;

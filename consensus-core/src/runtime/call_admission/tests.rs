@@ -28,6 +28,8 @@ struct Path {
     round_trip: Duration,
     /// Whether calls take one to seven times the delay, like transactions over more or fewer shards.
     has_unequal_calls: bool,
+    /// For this long, the transport's slow start adds up to the delay again.
+    slow_start: Duration,
 }
 
 const INSTANT: Path = Path {
@@ -38,6 +40,7 @@ const INSTANT: Path = Path {
     slow_from: Time::ZERO,
     round_trip: Duration::ZERO,
     has_unequal_calls: false,
+    slow_start: Duration::ZERO,
 };
 
 /// Callers in a closed loop.
@@ -135,7 +138,9 @@ fn simulate(
             busy_until = busy_until.max(now) + work;
             let done_at = if work.is_zero() { now } else { busy_until };
             started_count += u32::from(path.has_unequal_calls);
-            let done_at = done_at + delay * (1 + started_count % 7);
+            let slow_start_left = path.slow_start.saturating_sub(now.since(Time::ZERO));
+            let done_at =
+                done_at + delay * (1 + started_count % 7) + delay.min(slow_start_left / 8);
             let phase = |period: Duration| {
                 let millis = done_at.since(Time::ZERO).as_millis() % period.as_millis();
                 Duration::from_millis(millis as u64)
@@ -272,11 +277,15 @@ fn a_window_that_completes_at_once_is_refilled_in_parts() {
 fn only_a_queue_that_is_far_too_long_serves_its_newest_call() {
     for (held_count, first_id) in [(8, 0), (100, 99)] {
         let mut admission = CallAdmission::new(BusyWindows::default());
-        // Ten calls per second.
-        admission.on_admitted(Time::ZERO, CallId(0), 0);
-        let now = Time::ZERO + 100 * MS;
-        admission.on_ended(now, CallId(0), true);
-        admission.on_batch_ended(now, 0, MS);
+        // Ten calls per second, although more are waiting.
+        let mut now = Time::ZERO;
+        for _ in 0..2 {
+            admission.on_admitted(now, CallId(0), 0);
+            admission.window.on_full();
+            now = now + 100 * MS;
+            admission.on_ended(now, CallId(0), true);
+            admission.on_batch_ended(now, 0, MS);
+        }
         for id in 0..held_count {
             admission.hold(now, queued_call(CallId(id), 0, Bytes::new()), now + SECOND);
         }
@@ -376,6 +385,15 @@ fn a_stall_is_not_an_overload() {
 fn a_long_link_serves_a_load_from_its_start() {
     let path = Path { delay: 600 * MS, round_trip: 600 * MS, ..INSTANT };
     let outcome = run_open_loop(SECOND, path);
+    assert_eq!((outcome.rejected, outcome.late), (0, 0), "{outcome:?}");
+}
+
+#[test]
+fn large_calls_survive_the_slow_start_of_a_long_link() {
+    let (delay, slow_start) = (200 * MS, 1_500 * MS);
+    let path = Path { delay, round_trip: delay, slow_start, ..INSTANT };
+    let source = Source { callers: 10_000, timeout: 2 * SECOND, path };
+    let outcome = simulate(1, 10, &[source], (4_800, usize::MAX), true)[0];
     assert_eq!((outcome.rejected, outcome.late), (0, 0), "{outcome:?}");
 }
 

@@ -12,6 +12,7 @@
 //! A transaction holds its locks while it queues, so a queue also multiplies the conflicts, whose
 //! retries add to the load. While conflicts are frequent, the window allows a shorter queue.
 
+use super::measurements::{RecentMinimum, Round};
 use crate::Time;
 use alloc::{collections::VecDeque, sync::Arc};
 use core::{
@@ -41,6 +42,10 @@ const LIMIT_MIN: u64 = 32 << 10;
 const OPEN_CALLS_MIN: usize = 4;
 /// How much of a past round's rate still counts in the next.
 const RATE_DECAY: f64 = 0.75;
+/// A rate counts as higher from this factor on.
+const RATE_GAIN_MIN: f64 = 1.125;
+/// A latency counts as unchanged up to one part in this many.
+const LATENCY_NOISE_DIVISOR: u32 = 32;
 /// The longest queue that a window without pressure leaves room for.
 const RESERVE_MAX: Duration = Duration::from_millis(2_500);
 /// A transaction takes up to four writes in sequence, and each waits for the sync before its own.
@@ -50,8 +55,6 @@ const SYNCS_PER_CALL_MAX: u32 = 10;
 const LARGE_CALLS_IN_A_ROW: u32 = 8;
 /// The resolution of the runtime's timers.
 const GAP_MIN: Duration = Duration::from_millis(1);
-/// How long a low latency shows that the path can be fast. BBR keeps its minimum for as long.
-const MINIMUM_PERIOD: Duration = Duration::from_secs(10);
 
 /// Counts the windows of one host that have open calls. Its groups share their links and their
 /// disk, so a minimum for each would add up to a long queue.
@@ -67,32 +70,6 @@ pub(super) struct Charge {
     is_first: bool,
 }
 
-/// The measurements since the limit was last reconsidered.
-#[derive(Debug, Default)]
-struct Round {
-    started_at: Time,
-    completed_cost: u64,
-    completed_count: u64,
-    /// The time from the start of the round to its latest completion.
-    last_completion: Duration,
-    /// The longest time without a completion.
-    longest_stall: Duration,
-    /// The number of completed calls that were not prompt, and the sum of their latencies.
-    slow_count: u32,
-    slow_latency_sum: Duration,
-    /// The latency of the last of those calls.
-    last_latency: Duration,
-    /// The highest latency of a call that was [first](Charge::is_first).
-    first_latency: Option<Duration>,
-    /// The number of slow completed calls that were admitted before the current drain.
-    drained_count: u64,
-    was_full: bool,
-    exceeded_minimum: bool,
-    /// The number of calls that were admitted, and the sum of their timeouts.
-    timeout_count: u32,
-    timeout_sum: Duration,
-}
-
 /// A cut of the limit, whose effect on the latency is not known yet.
 #[derive(Clone, Copy, Debug)]
 struct Drain {
@@ -100,29 +77,6 @@ struct Drain {
     /// If all calls are prompt until then, the cause of the cut has passed.
     ends_at: Time,
     previous_limit: u64,
-}
-
-/// The lowest value of the current and the previous [`MINIMUM_PERIOD`].
-#[derive(Debug, Default)]
-struct RecentMinimum {
-    current: Option<Duration>,
-    previous: Option<Duration>,
-    period_ends_at: Time,
-}
-
-impl RecentMinimum {
-    fn add(&mut self, now: Time, value: Duration) {
-        if self.period_ends_at <= now {
-            self.previous =
-                self.current.take().filter(|_| now < self.period_ends_at + MINIMUM_PERIOD);
-            self.period_ends_at = now + MINIMUM_PERIOD;
-        }
-        self.current = Some(self.current.map_or(value, |minimum| minimum.min(value)));
-    }
-
-    fn get(&self) -> Duration {
-        self.current.into_iter().chain(self.previous).min().unwrap_or_default()
-    }
 }
 
 #[derive(Debug)]
@@ -145,6 +99,9 @@ pub(super) struct Window {
     sync_time: Duration,
     /// Whether the latency has risen under load since the window was last idle.
     has_seen_queue: bool,
+    /// Whether the rate has risen in every full round, as in BBR's startup. It then shows what the window
+    /// allows, and not what the path can carry.
+    is_starting: bool,
     /// The mean timeout of the latest calls.
     timeout: Duration,
     /// The service's total of conflicts at the start of the round.
@@ -184,6 +141,7 @@ impl Window {
             round_trip: Duration::ZERO,
             sync_time: Duration::ZERO,
             has_seen_queue: false,
+            is_starting: true,
             timeout: Duration::ZERO,
             conflict_count: 0,
             has_conflicts: false,
@@ -217,6 +175,11 @@ impl Window {
         }
     }
 
+    /// Whether several groups of the host have open calls.
+    fn is_shared(&self) -> bool {
+        self.busy_windows.0.load(Relaxed) > 1
+    }
+
     fn grow_by(&mut self, cost: u64) {
         self.limit = self.limit.max(self.minimum().0).saturating_add(cost);
     }
@@ -240,13 +203,19 @@ impl Window {
 
     /// The time that a call needs once it is admitted, with a reserve for the queue to grow.
     pub(super) fn time_needed(&self) -> Duration {
-        if self.latency.is_zero() { PROMPT_LATENCY } else { self.latency + self.allowed_latency }
+        if self.latency.is_zero() {
+            PROMPT_LATENCY
+        } else if self.is_starting {
+            self.latency.max(self.allowed_latency)
+        } else {
+            self.latency + self.allowed_latency
+        }
     }
 
-    /// Whether `count` calls with bodies of `bytes` take longer than `time` at the measured rate.
+    /// Whether `count` calls with bodies of `bytes` are known to take longer than `time`.
     pub(super) fn takes_longer(&self, count: usize, bytes: usize, time: Duration) -> bool {
         let cost = CALL_COST * count as u64 + bytes as u64;
-        self.rate > 0.0 && cost as f64 > self.rate * time.as_secs_f64()
+        !self.is_starting && self.rate > 0.0 && cost > self.cost_for(time)
     }
 
     /// The latency that a call would probably have if it were admitted now.
@@ -268,7 +237,7 @@ impl Window {
 
     pub(super) fn admit(&mut self, now: Time, body_bytes: usize) -> Charge {
         if self.is_idle(now) {
-            self.has_seen_queue = false;
+            (self.has_seen_queue, self.is_starting) = (false, true);
             // An idle time would lower the measured rate.
             self.restart_round(now);
         }
@@ -294,7 +263,7 @@ impl Window {
         if self.large_count == LARGE_CALLS_IN_A_ROW {
             let initial_limit = self.limit_for(self.round_trip + 2 * self.sync_time);
             self.limit = self.limit.min(self.open_cost.max(initial_limit));
-            self.rate = 0.0;
+            (self.rate, self.is_starting) = (0.0, true);
             self.restart_round(now);
         }
     }
@@ -369,7 +338,10 @@ impl Window {
                 round.first_latency =
                     Some(round.first_latency.map_or(latency, |first| first.max(latency)));
             }
-            !self.has_seen_queue && latency <= self.lowest_latency.get() * 9 / 8
+            let is_lowest = !self.has_seen_queue && latency <= self.lowest_latency.get() * 9 / 8;
+            // The transport's own slow start delays the first calls on a long link, like a queue.
+            let latency_of_link = (self.round_trip * 3 / 2).min(self.allowed_latency / 2);
+            is_lowest || self.is_starting && latency <= latency_of_link
         };
         // Growing only between rounds would take long: double, like TCP's slow start.
         if has_met_no_queue && round.was_full && self.limit < 2 * (self.open_cost + charge.cost) {
@@ -387,6 +359,11 @@ impl Window {
         if delay >= LATENCY_ALLOWED_MIN {
             self.limit = self.limit.max(self.limit_for(delay));
             self.allowed_latency = self.allowed_latency.max(disk_delay * 3 / 2);
+            if self.rate == 0.0 && self.latency.is_zero() {
+                // Until a call has been measured, the round trip stands for the base.
+                self.round_trip = round_trip;
+                self.allowed_latency = self.allowed_latency.max(2 * round_trip);
+            }
         }
     }
 
@@ -404,82 +381,39 @@ impl Window {
         conflict_count: u64,
         round_trip: Duration,
     ) {
-        // A round waits for the slower calls, unless there are none.
-        let round_length = if is_idle { ROUND_MIN } else { self.allowed_latency.max(ROUND_MIN) };
-        let length_min =
-            if self.is_sample_biased() { ROUND_EXTENSION_MAX * round_length } else { round_length };
-        if now.since(self.round.started_at) < length_min || self.round.completed_cost == 0 {
+        if !self.is_round_over(now, is_idle) {
             return;
         }
         self.round_trip = round_trip;
-        let exceeded_minimum = self.exceeds_minimum();
-        let next_round = Round { started_at: now, exceeded_minimum, ..Round::default() };
-        let round = mem::replace(&mut self.round, next_round);
-        if let Some(timeout) = round.timeout_sum.checked_div(round.timeout_count) {
-            // A round may admit only a few retries.
-            self.timeout = timeout.max(self.timeout / 2);
-        }
-        let new_conflicts =
-            conflict_count.saturating_sub(mem::replace(&mut self.conflict_count, conflict_count));
-        let has_conflicts = new_conflicts > round.completed_count / RESULTS_PER_CONFLICT;
-        self.has_conflicts = has_conflicts;
-        // The open calls may be stuck.
-        let oldest_start = Time::ZERO + now.since(Time::ZERO + self.latency_max());
-        self.forget_aborted(oldest_start.min(round.started_at));
-        let allowance = if has_conflicts { PROMPT_LATENCY } else { LATENCY_ALLOWED_MIN };
-        // Little's law: the open cost that gives a latency at the measured rate.
-        let rate = round.completed_cost as f64 / now.since(round.started_at).as_secs_f64();
-        let rate = rate.max(self.rate * RATE_DECAY);
-        let has_gained_rate = rate > mem::replace(&mut self.rate, rate) * 1.125;
-        let previous_latency = self.latency;
-        let cost_for = |latency: Duration| (rate * latency.as_secs_f64()) as u64;
-
-        if round.slow_count > 0 {
-            self.latency = round.slow_latency_sum / round.slow_count;
-            self.lowest_latency.add(now, self.latency);
-            self.has_seen_queue |= self.latency > self.lowest_latency.get() * 5 / 4;
-            self.allowed_latency = self.allowed_latency.min(self.latency_max());
-            let drain = self.drain.take();
-            if drain.is_some() || !round.exceeded_minimum {
-                self.adopt_base(self.latency, drain, allowance);
-            } else if let Some(base) =
-                round.first_latency.filter(|_| !round.was_full && !has_conflicts)
-            {
-                // A drain would hold back a load that the path may well carry.
-                self.adopt_base(base, None, allowance);
-            }
-        } else if round.drained_count > 0 {
+        let (previous_rate, previous_latency) = (self.rate, self.latency);
+        let round = self.end_round(now, conflict_count);
+        let has_gained_rate = self.rate > previous_rate * RATE_GAIN_MIN;
+        self.is_starting &= has_gained_rate || !round.was_full;
+        // The calls from before a drain say nothing about its effect.
+        if round.slow_count == 0 && round.drained_count > 0 {
             return;
-        } else {
-            self.latency = Duration::ZERO;
-            self.drain.take_if(|drain| drain.ends_at <= now);
-            self.allowed_latency = allowance;
         }
+        self.measure_latency(now, &round);
 
         let allowed_latency = self.allowed_latency.max(self.disk_latency());
-        let has_pressure = round.was_full || has_conflicts;
         // A load that is not held back may use more of its timeout, and its last calls show whether
         // the queue of a stall has dissolved.
-        let has_queue = has_pressure
+        let has_queue = round.was_full
+            || self.has_conflicts
             || self.latency.min(round.last_latency) > allowed_latency.max(self.usable_timeout());
         if !has_queue {
-            self.limit = self.limit.max(cost_for(self.reserved_time()));
+            self.limit = self.limit.max(self.cost_for(self.reserved_time()));
         } else if self.latency <= allowed_latency {
             if round.was_full {
                 // Slightly too much, so that a drain follows and corrects a base that is too high.
-                let step = cost_for(allowed_latency - self.latency + allowed_latency / 8);
+                let step = self.cost_for(allowed_latency - self.latency + allowed_latency / 8);
                 // If the last step gained rate and cost no latency, the base is too low.
-                let has_spare_capacity =
-                    has_gained_rate && self.latency < previous_latency * 33 / 32;
+                let has_spare_capacity = has_gained_rate
+                    && self.latency < previous_latency + previous_latency / LATENCY_NOISE_DIVISOR;
                 self.grow_by(if has_spare_capacity { step.max(self.limit / 2) } else { step });
             }
         } else if round.exceeded_minimum {
-            let ends_at = now + 4 * self.latency;
-            self.drain = Some(Drain { started_at: now, ends_at, previous_limit: self.limit });
-            let without_loss = allowed_latency - round_trip.min(allowed_latency / 2);
-            // Less than the base empties the queue. Far less would leave a long link idle.
-            let base = self.lowest_latency.get().min(allowed_latency).min(3 * round_trip);
-            self.limit = cost_for((without_loss / 2).max(base * 3 / 4)).min(self.limit);
+            self.begin_drain(now, allowed_latency);
         }
         if self.latency.max(round.last_latency) > allowed_latency {
             // Unless it has stalled, the path carries less than the reserve assumes.
@@ -490,9 +424,89 @@ impl Window {
         }
     }
 
+    fn is_round_over(&self, now: Time, is_idle: bool) -> bool {
+        // A round waits for the slower calls, unless there are none.
+        let round_length = if is_idle { ROUND_MIN } else { self.allowed_latency.max(ROUND_MIN) };
+        let length_min =
+            if self.is_sample_biased() { ROUND_EXTENSION_MAX * round_length } else { round_length };
+        now.since(self.round.started_at) >= length_min && self.round.completed_cost > 0
+    }
+
+    /// Begins the next round, and takes the timeout, the conflicts and the rate from the one it returns.
+    fn end_round(&mut self, now: Time, conflict_count: u64) -> Round {
+        let exceeded_minimum = self.exceeds_minimum();
+        let next_round = Round { started_at: now, exceeded_minimum, ..Round::default() };
+        let round = mem::replace(&mut self.round, next_round);
+        if let Some(timeout) = round.timeout_sum.checked_div(round.timeout_count) {
+            // A round may admit only a few retries.
+            self.timeout = timeout.max(self.timeout / 2);
+        }
+        let new_conflicts =
+            conflict_count.saturating_sub(mem::replace(&mut self.conflict_count, conflict_count));
+        self.has_conflicts = new_conflicts > round.completed_count / RESULTS_PER_CONFLICT;
+        // The open calls may be stuck.
+        let oldest_start = Time::ZERO + now.since(Time::ZERO + self.latency_max());
+        self.forget_aborted(oldest_start.min(round.started_at));
+        let rate = round.completed_cost as f64 / now.since(round.started_at).as_secs_f64();
+        self.rate = rate.max(self.rate * RATE_DECAY);
+        round
+    }
+
+    /// Takes the latency from `round`, and the base too if the round had no queue of this window.
+    fn measure_latency(&mut self, now: Time, round: &Round) {
+        let allowance = if self.has_conflicts { PROMPT_LATENCY } else { LATENCY_ALLOWED_MIN };
+        if round.slow_count == 0 {
+            self.latency = Duration::ZERO;
+            self.drain.take_if(|drain| drain.ends_at <= now);
+            self.allowed_latency = allowance;
+            return;
+        }
+        self.latency = round.slow_latency_sum / round.slow_count;
+        self.lowest_latency.add(now, self.latency);
+        self.has_seen_queue |= self.latency > self.lowest_latency.get() * 5 / 4;
+        self.allowed_latency = self.allowed_latency.min(self.latency_max());
+        let drain = self.drain.take();
+        if drain.is_some() || !round.exceeded_minimum {
+            self.adopt_base(self.latency, drain, allowance);
+        } else if let Some(base) =
+            round.first_latency.filter(|_| !round.was_full && !self.has_conflicts)
+        {
+            // A drain would hold back a load that the path may well carry.
+            self.adopt_base(base, None, allowance);
+        }
+    }
+
+    /// Cuts the limit so far that the next round shows the base.
+    fn begin_drain(&mut self, now: Time, allowed_latency: Duration) {
+        let ends_at = now + 4 * self.latency;
+        self.drain = Some(Drain { started_at: now, ends_at, previous_limit: self.limit });
+        self.is_starting = false;
+        let without_loss = allowed_latency - self.round_trip.min(allowed_latency / 2);
+        let lowest = self.lowest_latency.get();
+        // Aborts inflate the rate. The usual cut would leave a queue, which would pass for the base
+        // and cause more aborts.
+        let target = match self.has_conflicts {
+            true => (lowest * 3 / 4).clamp(without_loss / 4, without_loss / 2),
+            false => without_loss / 2,
+        };
+        // Less than the base empties the queue. Far less would leave a long link idle.
+        let base = lowest.min(allowed_latency).min(3 * self.round_trip);
+        self.limit = self.cost_for(target.max(base * 3 / 4)).min(self.limit);
+    }
+
+    /// Little's law: the open cost that gives `latency` at the measured rate.
+    fn cost_for(&self, latency: Duration) -> u64 {
+        (self.rate * latency.as_secs_f64()) as u64
+    }
+
     /// How much of the present load the window keeps room for, in case the path stalls.
     fn reserved_time(&self) -> Duration {
-        self.latency.min(self.allowed_latency) + self.usable_timeout().min(RESERVE_MAX)
+        let mut reserve = self.usable_timeout().min(RESERVE_MAX);
+        if self.is_shared() {
+            // Each group measures its best recent rate, and together these exceed the capacity.
+            reserve = reserve.min(self.allowed_latency.max(self.disk_latency()));
+        }
+        self.latency.min(self.allowed_latency) + reserve
     }
 
     /// Whether the round would give too low a base: the first calls to complete are the fastest kind.
@@ -524,7 +538,11 @@ impl Window {
     /// been fast lately may exceed it, or one whose disk explains the latency.
     fn latency_max(&self) -> Duration {
         let fast_latency = self.lowest_latency.get() * 5 / 4;
-        (self.timeout / 3).max(self.disk_latency()).max(fast_latency).max(ROUND_MIN)
+        let (sixth, third) = (self.timeout / 6, self.timeout / 3);
+        // The queues of groups fluctuate more, because no window controls the whole queue.
+        let share =
+            if self.is_shared() { (3 * self.round_trip).clamp(sixth, third) } else { third };
+        share.max(self.disk_latency()).max(fast_latency).max(ROUND_MIN)
     }
 
     /// The latency that the disk may cause without any queue.
