@@ -42,8 +42,8 @@ const BATCH_WRITES_MIN_CALLS: usize = 8;
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often a replaced connection checks whether its last calls have finished.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Requests go to the stream in batches of about this size, after which they cannot be taken back.
-const BATCH_BYTES: usize = 64 << 10;
+/// Requests go to the stream in batches of up to about this size, after which they cannot be taken back.
+const BATCH_BYTES_MAX: u64 = 64 << 10;
 /// A node counts as overloaded for this long after a rejection.
 const OVERLOAD_MEMORY: Duration = Duration::from_secs(2);
 /// Minimum interval between leader queries to one node about the same group.
@@ -59,6 +59,8 @@ pub(crate) struct ClientConnection {
     is_lost: AtomicBool,
     /// The batch that is being written. Later requests wait in `calls`.
     queue: SendQueue,
+    /// The size at which a batch is complete.
+    batch_bytes: AtomicU64,
     /// While set, only the connection's task writes. Changed under the lock of `calls`.
     is_task_writing: AtomicBool,
     write_wakeup: Notify,
@@ -146,6 +148,7 @@ impl ClientConnection {
             is_lost: AtomicBool::new(false),
             // Without a limit, the queue never drops a request.
             queue: SendQueue::new(usize::MAX),
+            batch_bytes: AtomicU64::new(BATCH_BYTES_MAX),
             is_task_writing: AtomicBool::new(false),
             write_wakeup: Notify::new(),
             frame_bytes_max: hello.frame_bytes_max as usize,
@@ -347,7 +350,8 @@ impl ClientConnection {
         let sent_ms = (now - self.started_at).as_millis() as u64;
         let mut round_trip = None;
         let mut batch_bytes = 0;
-        while batch_bytes < BATCH_BYTES
+        let full_bytes = self.batch_bytes.load(Relaxed) as usize;
+        while batch_bytes < full_bytes
             && let Some((id, mut request, time_left)) = calls.next_request(now)
         {
             if self.version >= TIMING_SINCE {
@@ -370,11 +374,13 @@ impl ClientConnection {
         batch_bytes > 0
     }
 
-    /// Lets QUIC buffer only what it can send in about two round trips, which leaves its congestion
-    /// window room to double. On a slow link, a fixed buffer would hold many seconds of expired calls.
+    /// Lets QUIC buffer only what it can send in about two round trips and one batch, which leaves its
+    /// congestion window room to double. On a slow link, fixed sizes would hold seconds of expired calls.
     fn fit_send_window(&self, bytes_max: u64) {
         let congestion_window = self.connection.stats().path.cwnd;
-        self.connection.set_send_window(bytes_max.min(2 * congestion_window + BATCH_BYTES as u64));
+        let batch_bytes = congestion_window.min(BATCH_BYTES_MAX);
+        self.batch_bytes.store(batch_bytes, Relaxed);
+        self.connection.set_send_window(bytes_max.min(2 * congestion_window + batch_bytes));
     }
 
     /// Writes the requests that callers have left to this task, until the stream is gone.

@@ -1,22 +1,34 @@
 //! Tells a silent node from a busy one. A busy node delays its responses, but its transport still
 //! acknowledges packets.
 
+use consensus_core::platform;
 use quinn::{Connection, VarInt};
 use std::{
     sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed},
     time::Duration,
 };
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::timeout};
 
 /// The shortest [`silence_period`]. It is below any election timeout, so that the client is connected to
 /// other nodes before one of them leads.
 pub(super) const SILENCE_PERIOD_MIN: Duration = Duration::from_millis(100);
 const PERIOD_ROUND_TRIPS: u32 = 4;
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// Bounds [`wait_for_queued_tasks`], because all blocking threads may be taken.
+const QUEUE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The time without a packet after which a node may be down.
 pub(super) fn silence_period(round_trip: Duration) -> Duration {
     SILENCE_PERIOD_MIN.max(round_trip * PERIOD_ROUND_TRIPS)
+}
+
+/// Lets the tasks run that are ready now. In a process with thousands of callers, those that send and
+/// receive packets can wait in tokio's global queue for longer than a silence period, while timers keep
+/// firing. A task joins that queue only if another thread wakes it.
+async fn wait_for_queued_tasks() {
+    if platform::simulated().is_none() {
+        let _ = timeout(QUEUE_WAIT_MAX, platform::spawn_blocking(|| ())).await;
+    }
 }
 
 /// The evidence that packets give about a node.
@@ -101,6 +113,9 @@ impl<'a> Prober<'a> {
     /// the next use, so that such a connection costs neither packets nor timers.
     pub(super) async fn check(&mut self, has_calls: bool) {
         let monitor = self.monitor;
+        if self.quiet_check_count > 0 && !monitor.is_silent() {
+            wait_for_queued_tasks().await;
+        }
         if self.count_new_packets() > 0 {
             self.quiet_check_count = 0;
             monitor.set(Liveness::Responsive);

@@ -352,11 +352,14 @@ impl Client {
     ) {
         let node = connection.node;
         let started_at = routing.started_at;
+        let is_serving = || {
+            let since = started_at.checked_sub(BUSY_PROGRESS_WINDOW).unwrap_or(started_at);
+            connection.has_responded_recently(since)
+        };
         let should_leave = match result {
             // A node that has lost its quorum also reports busy, because all its calls are stuck.
             Ok(Answer::Refused(Refusal::Busy)) => {
-                let since = started_at.checked_sub(BUSY_PROGRESS_WINDOW).unwrap_or(started_at);
-                let is_serving = connection.has_responded_recently(since);
+                let is_serving = is_serving();
                 if is_serving {
                     connection.note_overload();
                 }
@@ -366,6 +369,7 @@ impl Client {
             Ok(Answer::Refused(Refusal::DiskFull)) => true,
             // Stay with a leader that is only slow: being redirected back by the other nodes would
             // slow it further.
+            Err(CallError::Timeout) if connection.is_overloaded() => !is_serving(),
             Err(CallError::Timeout) => !connection.has_responded_recently(started_at),
             Err(CallError::Disconnected(_)) => true,
             Err(CallError::LeaderChanged { .. }) => {

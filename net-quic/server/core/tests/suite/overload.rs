@@ -8,7 +8,9 @@ use crate::{
     support::{TIMEOUT, workload::Workload},
 };
 use bytes::Bytes;
-use consensus_core::{Contract, GroupId, runtime::Runnable, sharded, sim::suite::scaled};
+use consensus_core::{
+    Algorithm, Contract, GroupId, runtime::Runnable, sharded, sim::suite::scaled,
+};
 use consensus_node_core::{
     compiled,
     replicated::{OverRaft, OverShards},
@@ -245,13 +247,25 @@ async fn overload(
     if is_right { Ok(summary) } else { Err(summary) }
 }
 
+/// Seeds that have found a bug: a long queue in the client, and one that groups share.
+const THIN_CLIENT_LINK_SEED: u64 = 11;
+const SHARED_QUEUE_SEED: u64 = 4;
+
 /// `options` gets the number of shards. Groups are drawn if `has_groups`.
 fn survives_overload<A: Runnable>(options: fn(u16) -> A::Options, has_groups: bool) {
     assert!(!has_groups || A::CONTRACT == Contract::ReplicatedLog);
-    let seeds = std::env::var("OVERLOAD_SEEDS").unwrap_or_else(|_| format!("0..{}", scaled(3)));
-    let (first_seed, end) = seeds.split_once("..").expect("OVERLOAD_SEEDS is FIRST..END");
+    let seeds: Vec<u64> = match std::env::var("OVERLOAD_SEEDS") {
+        Ok(seeds) => {
+            let (first, end) = seeds.split_once("..").expect("OVERLOAD_SEEDS is FIRST..END");
+            (first.parse().expect("a seed")..end.parse().expect("a seed")).collect()
+        }
+        Err(_) if has_groups => (0..scaled(3)).chain([SHARED_QUEUE_SEED]).collect(),
+        Err(_) => {
+            (0..scaled(3)).chain((A::NAME == Raft::NAME).then_some(THIN_CLIENT_LINK_SEED)).collect()
+        }
+    };
     let mut failure_count = 0;
-    for seed in first_seed.parse().expect("a seed")..end.parse().expect("a seed") {
+    for seed in seeds {
         let result = Simulation::new(seed).check(async move |world| {
             let conditions = Conditions::draw(&world);
             let changes = LeaderChanges::default();
