@@ -12,6 +12,8 @@
 //! Measurements from before a group quiesced are stale when it wakes, so only the first new sample
 //! counts then.
 //!
+//! A full link that drops packets adds its [delay](super::Transport::congestion_delay) at once.
+//!
 //! If a protocol's heartbeats wait for the disk, two of this node's sync times are added to the
 //! round trip, one for each end. The timeouts already allow for a disk of ordinary speed, so only
 //! the excess counts. A single slow sync stretches nothing. A hung disk completes no sync, and its
@@ -51,16 +53,22 @@ struct PeerPath {
     /// window.
     window_minimums: [Duration; 2],
     window_started_at: Time,
+    congestion_delay: Duration,
 }
 
 impl PeerPath {
     const fn new(peer: NodeId, now: Time, round_trip: Duration) -> Self {
-        Self { peer, window_minimums: [round_trip; 2], window_started_at: now }
+        Self {
+            peer,
+            window_minimums: [round_trip; 2],
+            window_started_at: now,
+            congestion_delay: Duration::ZERO,
+        }
     }
 
     fn measure(&mut self, now: Time, round_trip: Duration) {
         if now.since(self.window_started_at) >= 2 * ROUND_TRIP_WINDOW {
-            *self = Self::new(self.peer, now, round_trip);
+            (self.window_minimums, self.window_started_at) = ([round_trip; 2], now);
         } else if now.since(self.window_started_at) >= ROUND_TRIP_WINDOW {
             self.window_minimums = [round_trip, self.window_minimums[0]];
             self.window_started_at = now;
@@ -71,6 +79,11 @@ impl PeerPath {
 
     fn round_trip(&self) -> Duration {
         self.window_minimums[0].min(self.window_minimums[1])
+    }
+
+    /// The time that timeouts allow for a response.
+    fn allowance(&self) -> Duration {
+        self.round_trip() + self.congestion_delay
     }
 }
 
@@ -209,6 +222,13 @@ impl TimeoutScaler {
             })
     }
 
+    /// Sets the congestion delay of each known path, for the next [`measure`](Self::measure).
+    pub(super) fn set_congestion_delays(&mut self, delay_of: impl Fn(NodeId) -> Duration) {
+        for path in &mut self.paths {
+            path.congestion_delay = delay_of(path.peer).min(ROUND_TRIP_MAX);
+        }
+    }
+
     /// Updates the factors from the transport's round trips to all connected peers. Returns a
     /// warning to log, at most once per incarnation and timeout setting.
     pub(super) fn measure(
@@ -243,13 +263,13 @@ impl TimeoutScaler {
         }
         // If no voter is connected, the last known value is the best estimate.
         let (voter_count, voter_paths) = self.voter_paths();
-        let (peer, round_trip) = *voter_paths.iter().max_by_key(|(_, round_trip)| *round_trip)?;
+        let slowest_path = voter_paths.iter().max_by_key(|path| path.round_trip())?;
+        let (peer, round_trip) = (slowest_path.peer, slowest_path.round_trip());
         let leader_round_trip = self.leader.map(|leader| {
-            let leader_path = voter_paths.iter().find(|(peer, _)| *peer == leader);
-            leader_path.map_or(Duration::ZERO, |(_, round_trip)| *round_trip)
+            let leader_path = voter_paths.iter().find(|path| path.peer == leader);
+            leader_path.map_or(Duration::ZERO, PeerPath::allowance)
         });
-        let mut voter_round_trips: Vec<_> =
-            voter_paths.into_iter().map(|(_, round_trip)| round_trip).collect();
+        let mut voter_round_trips: Vec<_> = voter_paths.iter().map(PeerPath::allowance).collect();
         let needed_round_trip = self.round_trip_choice.choose(
             now,
             &mut voter_round_trips,
@@ -291,9 +311,9 @@ impl TimeoutScaler {
         if is_current { newest.min(previous) } else { Duration::ZERO }
     }
 
-    /// The number of voters, and the round trips to the connected ones. Learners take no part in
+    /// The number of voters, and the paths to the connected ones. Learners take no part in
     /// decisions.
-    fn voter_paths(&self) -> (usize, Vec<(NodeId, Duration)>) {
+    fn voter_paths(&self) -> (usize, Vec<PeerPath>) {
         let membership = self.membership.borrow();
         let is_voter = |peer| match &*membership {
             Some(membership) => membership.is_voter(peer),
@@ -304,7 +324,7 @@ impl TimeoutScaler {
             Some(membership) => membership.members.voters.len(),
             None => self.initial_members.count(),
         };
-        (voter_count, voter_paths.map(|path| (path.peer, path.round_trip())).collect())
+        (voter_count, voter_paths.copied().collect())
     }
 
     /// The round trip to which the timeouts are adapted.
@@ -421,6 +441,19 @@ mod tests {
         now = now + Duration::from_secs(3_600);
         sample_for(&mut scaler, &mut now, SAMPLE_INTERVAL, ms(600));
         assert_eq!(scaler.scale_timeout(ms(150)), ms(1_800));
+    }
+
+    #[test]
+    fn congestion_scales_timeouts_but_is_not_reported_as_the_round_trip() {
+        let (mut scaler, mut now) =
+            (new_scaler(ELECTION_TIMEOUTS.stretched_when(true)), Time::ZERO);
+        sample_for(&mut scaler, &mut now, ms(1_000), ms(50));
+        for (delay_ms, expected_timeout) in [(150, ms(600)), (0, ms(150))] {
+            scaler.set_congestion_delays(|_| ms(delay_ms));
+            sample_for(&mut scaler, &mut now, SAMPLE_INTERVAL, ms(50));
+            assert_eq!(scaler.scale_timeout(ms(150)), expected_timeout);
+            assert_eq!(scaler.round_trip(), ms(50));
+        }
     }
 
     #[test]

@@ -28,4 +28,10 @@ pub trait Transport<M>: Send + 'static {
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {
         Vec::new()
     }
+
+    /// How much longer than its round trip a response from a peer may take, because a full link has
+    /// recently dropped packets. Timeouts allow for it. Default zero. Called with [`round_trips`](Self::round_trips).
+    fn congestion_delay(&self, _peer: NodeId) -> Duration {
+        Duration::ZERO
+    }
 }

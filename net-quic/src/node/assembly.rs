@@ -125,6 +125,10 @@ impl<M: 'static> Transport<M> for AnyTransport<M> {
         self.0.is_carried()
     }
 
+    fn congestion_delay(&self, peer: NodeId) -> Duration {
+        self.0.congestion_delay(peer)
+    }
+
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {
         self.0.round_trips()
     }

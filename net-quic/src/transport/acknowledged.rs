@@ -1,4 +1,4 @@
-//! Counts the packets that a peer has acknowledged, and times the latest one.
+//! What the acknowledgements of a peer say about the path: its packets, round trip, losses and capacity.
 //!
 //! Quinn reports these only to the congestion controller. Its count of ACK frames would not do: a
 //! peer that no longer hears this node repeats old acknowledgements along with its own data.
@@ -10,9 +10,16 @@ use quinn::{
 use quinn_proto::RttEstimator;
 use std::{
     any::Any,
+    mem,
     sync::Arc,
     time::{Duration, Instant},
 };
+use tokio::sync::watch;
+
+/// What any path is assumed to carry in [`ASSUMED_ROUND`], or in a shorter round trip: QUIC's usual
+/// initial window [RFC 9002, section 7.2].
+const ASSUMED_BYTES: u64 = 12_000;
+const ASSUMED_ROUND: Duration = Duration::from_millis(20);
 
 /// The packets acknowledged on the connection's current path.
 pub(crate) fn packet_count(connection: &Connection) -> u64 {
@@ -28,6 +35,21 @@ pub(crate) fn current_round_trip(connection: &Connection) -> Duration {
     controller_of(connection).latest_round_trip.map_or(smoothed, |latest| smoothed.min(2 * latest))
 }
 
+/// Changes with each loss on the connection's current path, to the time that the packet which was
+/// acknowledged last has spent in queues.
+pub(super) fn queue_delays_at_loss(connection: &Connection) -> watch::Receiver<Duration> {
+    controller_of(connection).queue_delay_at_loss.subscribe()
+}
+
+/// The part of the congestion window that the path is known to carry in a round trip. The window
+/// itself begins large, and stays so until it is used [RFC 7661].
+pub(crate) fn validated_window(connection: &Connection) -> u64 {
+    let controller = controller_of(connection);
+    let assumed_rounds = controller.shortest_round_trip.div_duration_f64(ASSUMED_ROUND).max(1.0);
+    let assumed_bytes = (ASSUMED_BYTES as f64 * assumed_rounds) as u64;
+    controller.window().min(controller.delivery.most_bytes.max(assumed_bytes))
+}
+
 fn controller_of(connection: &Connection) -> CountingController {
     let controller = connection.congestion_state().into_any().downcast::<CountingController>();
     *controller.expect("every connection is configured with a `CountingFactory`")
@@ -39,7 +61,44 @@ pub(super) struct CountingFactory<F>(pub(super) Arc<F>);
 impl<F: ControllerFactory> ControllerFactory for CountingFactory<F> {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
         let inner = Arc::clone(&self.0).build(now, current_mtu);
-        Box::new(CountingController { inner, packet_count: 0, latest_round_trip: None })
+        Box::new(CountingController {
+            inner,
+            packet_count: 0,
+            latest_round_trip: None,
+            shortest_round_trip: Duration::ZERO,
+            delivery: Delivery {
+                round_started_at: now,
+                round_bytes: 0,
+                previous_bytes: 0,
+                most_bytes: 0,
+            },
+            queue_delay_at_loss: watch::Sender::default(),
+        })
+    }
+}
+
+/// The bytes acknowledged per round. A round ends when a packet that was sent in it is acknowledged.
+#[derive(Clone, Copy)]
+struct Delivery {
+    round_started_at: Instant,
+    round_bytes: u64,
+    previous_bytes: u64,
+    /// The best round since the one before the last loss.
+    most_bytes: u64,
+}
+
+impl Delivery {
+    fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64) {
+        if sent >= self.round_started_at {
+            self.round_started_at = now;
+            self.previous_bytes = mem::take(&mut self.round_bytes);
+        }
+        self.round_bytes += bytes;
+        self.most_bytes = self.most_bytes.max(self.round_bytes);
+    }
+
+    fn on_loss(&mut self) {
+        self.most_bytes = self.previous_bytes.max(self.round_bytes);
     }
 }
 
@@ -47,6 +106,9 @@ struct CountingController {
     inner: Box<dyn Controller>,
     packet_count: u64,
     latest_round_trip: Option<Duration>,
+    shortest_round_trip: Duration,
+    delivery: Delivery,
+    queue_delay_at_loss: watch::Sender<Duration>,
 }
 
 impl Controller for CountingController {
@@ -64,6 +126,8 @@ impl Controller for CountingController {
     ) {
         self.packet_count += 1;
         self.latest_round_trip = Some(now.saturating_duration_since(sent));
+        self.shortest_round_trip = rtt.min();
+        self.delivery.on_ack(now, sent, bytes);
         self.inner.on_ack(now, sent, bytes, app_limited, rtt);
     }
 
@@ -84,6 +148,9 @@ impl Controller for CountingController {
         is_persistent: bool,
         lost_bytes: u64,
     ) {
+        let round_trip = self.latest_round_trip.unwrap_or_default();
+        self.queue_delay_at_loss.send_replace(round_trip.saturating_sub(self.shortest_round_trip));
+        self.delivery.on_loss();
         self.inner.on_congestion_event(now, sent, is_persistent, lost_bytes);
     }
 
@@ -100,7 +167,8 @@ impl Controller for CountingController {
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
-        Box::new(Self { inner: self.inner.clone_box(), ..*self })
+        let queue_delay_at_loss = self.queue_delay_at_loss.clone();
+        Box::new(Self { inner: self.inner.clone_box(), queue_delay_at_loss, ..*self })
     }
 
     fn initial_window(&self) -> u64 {

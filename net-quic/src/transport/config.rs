@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, net::SocketAddr, ops::RangeInclusive, time::Dur
 /// - 6: nodes detect old copies and clones of each other's data directories.
 /// - 7: nodes exchange their verdicts on those directories, so that a minority stops no majority.
 /// - 8: nodes find out whether they have written with different copies of a third node's directory.
-///   Clients tell nodes the deadline of each call.
+///   They report congestion, and clients tell them the deadline of each call.
 ///
 /// Clients may use any of them. Two nodes need at least version 7.
 pub const WIRE_VERSIONS: RangeInclusive<u8> = 1..=8;

@@ -3,6 +3,7 @@
 use crate::transport::bulk;
 use crate::transport::close::{CLOSED, DROPPED_REASON};
 use crate::transport::cluster_settings::{ConnectionId, Verdict, exchange::Exchange};
+use crate::transport::congestion;
 use crate::transport::frame::FrameReader;
 use crate::transport::group::DeliveryOutcome;
 use crate::transport::handshake::{CloseReason, EstablishedConnection};
@@ -212,12 +213,14 @@ async fn serve(
     let exchange_task =
         exchange.run(established.send, established.frames, shared.limits.frame_deadline);
     let revocation = shared.wait_until_revoked(connection);
-    tokio::pin!(expiry, revocation, exchange_task);
+    let losses = congestion::watch_losses(shared, peer, connection);
+    tokio::pin!(expiry, revocation, exchange_task, losses);
     loop {
         tokio::select! {
             close_reason = &mut expiry => return close_reason,
             close_reason = &mut revocation => return close_reason,
             close_reason = &mut exchange_task => return close_reason,
+            never = &mut losses => never,
             stream = connection.accept_uni() => match stream {
                 Ok(stream) => {
                     // A peer opens streams only if it accepts this lineage.
@@ -310,6 +313,10 @@ async fn read_stream(
         while let Some(frame) = frames.next()? {
             if let Some(announced_position) = lineage::position_in(&frame) {
                 shared.witness.record_position(peer_process, announced_position);
+                continue;
+            }
+            if let Some(delay) = congestion::delay_in(&frame) {
+                peer.congestion_delay.record(delay);
                 continue;
             }
             received_bytes += frame.len() + crate::transport::frame::PREFIX_BYTES;

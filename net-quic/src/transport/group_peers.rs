@@ -123,6 +123,10 @@ impl<M: Wire + Send + 'static> Transport<M> for Peers<M> {
         self.try_enqueue(to, &message, None);
     }
 
+    fn congestion_delay(&self, peer: NodeId) -> Duration {
+        self.shared.peer_table.find(peer).map_or(Duration::ZERO, |peer| peer.congestion_delay.get())
+    }
+
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {
         let peers = self.shared.peer_table.all();
         let round_trips = peers.iter().filter_map(|peer| {

@@ -139,6 +139,10 @@ impl<M: Wire + Send + 'static> Transport<M> for HostPeers<M> {
         self.peers.flush_deferred();
     }
 
+    fn congestion_delay(&self, peer: NodeId) -> Duration {
+        self.peers.congestion_delay(peer)
+    }
+
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {
         let now = Instant::now();
         let sample = &self.peers.shared().round_trip_sample;

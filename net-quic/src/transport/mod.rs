@@ -7,6 +7,7 @@
 //!    `dial`. `lineage` rejects old copies and clones of a data directory.
 //! 2. Messages between nodes: `peer` (one remote node), `group_peers` and `host_peers` (the sending
 //!    side of one group), `send_queue`, `connection`, `group` (the receiving side).
+//!    `congestion` measures how long lost packets delay them.
 //!    `admission`, `cluster_settings` and `bootstrap` decide whether a group gets a peer's messages.
 //! 3. Snapshot transfer: `snapshots`, `bulk`.
 //! 4. Serving clients: `call`, `server`, `responses`.
@@ -24,6 +25,7 @@ mod call_set;
 pub(crate) mod close;
 pub(crate) mod cluster_settings;
 pub(crate) mod config;
+mod congestion;
 pub(crate) mod connection;
 pub(crate) mod deadline;
 pub(crate) mod dial;

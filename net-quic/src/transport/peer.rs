@@ -16,6 +16,7 @@
 use crate::transport::address_book::PeerLocation;
 use crate::transport::admission::{DiskPolicy, Gate};
 use crate::transport::config::Limits;
+use crate::transport::congestion::CongestionDelay;
 use crate::transport::free_space_cache::CachedSpaceReport;
 use crate::transport::handshake::EstablishedConnection;
 use crate::transport::hello::Hello;
@@ -52,6 +53,7 @@ pub(crate) struct Peer {
     pub(crate) queues: [SendQueue; 3],
     /// The position of this node's log that was last sent on each queue.
     pub(crate) announced_positions: [AtomicU64; 3],
+    pub(crate) congestion_delay: CongestionDelay,
     /// The newest wire version that both ends support.
     pub(crate) version: AtomicU8,
     /// The largest frame that the peer accepts.
@@ -200,6 +202,7 @@ impl Peer {
             node,
             queues: std::array::from_fn(|_| SendQueue::new(limits.queue_bytes)),
             announced_positions: Default::default(),
+            congestion_delay: CongestionDelay::default(),
             version: AtomicU8::new(0),
             frame_bytes_max: AtomicU32::new(0),
             incarnation: AtomicU64::new(0),

@@ -75,6 +75,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     fn set_timers(&mut self, now: Time) {
         if self.timeout_scaler.is_due(now) {
             let round_trips = self.outbound.transport.round_trips();
+            self.timeout_scaler
+                .set_congestion_delays(|peer| self.outbound.transport.congestion_delay(peer));
             self.timeout_scaler.leader = self.protocol.leader();
             if let Some(timeout_warning) = self.timeout_scaler.measure(now, &round_trips) {
                 warn(&timeout_warning);

@@ -369,6 +369,10 @@ impl<M: Wire + Send + 'static> Transport<M> for AddressedPeers<M> {
         self.peers.flush();
     }
 
+    fn congestion_delay(&self, peer: NodeId) -> Duration {
+        self.peers.congestion_delay(peer)
+    }
+
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {
         self.peers.round_trips()
     }

@@ -1,0 +1,127 @@
+//! Measures how long the packets that a full link drops delay messages, and tells the peer.
+//!
+//! A lost packet holds up its stream until it is sent again, and a full link may drop it again. The
+//! round trip does not show this, because only packets that arrive are timed. And only the sender
+//! learns of a loss, while the receiver's timeouts are the ones that expire.
+//!
+//! QUIC declares a loss only when a later packet is acknowledged, so a dead peer causes none. Nor
+//! does random loss count: the delay follows the queue that the link had.
+
+use super::{
+    acknowledged,
+    peer::{Peer, index_of_class},
+    send_queue::PushResult,
+    shared::Shared,
+    stats::Counter,
+};
+use consensus_core::Class;
+use quinn::Connection;
+use std::{
+    sync::{Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+use tokio::time::{Instant, sleep};
+
+/// The first wire version in which nodes report the delay.
+const REPORTS_SINCE: u8 = 8;
+/// Begins a report: the reserved group ID 2³² − 1, and a kind that no message has.
+const REPORT_TAG: [u8; 6] = [0xff, 0xff, 0xff, 0xff, 0x0f, 0xff];
+/// The shortest time between two reports.
+const REPORT_INTERVAL: Duration = Duration::from_millis(100);
+/// A message that is lost twice meets the full queue this often.
+const ATTEMPTS: u32 = 3;
+/// A longer queue lasts long enough to be measured as the round trip. Or the peer was only paused.
+const DELAY_MAX: Duration = Duration::from_millis(200);
+/// How long a delay counts. Congestion control fills the link again within seconds of a loss.
+const MEMORY: Duration = Duration::from_secs(10);
+
+/// The longest recent delay on the path to one peer, in either direction, and when it expires.
+#[derive(Debug, Default)]
+pub(crate) struct CongestionDelay(Mutex<Option<(Duration, Instant)>>);
+
+impl CongestionDelay {
+    fn lock(&self) -> MutexGuard<'_, Option<(Duration, Instant)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Zero if no full link has dropped a packet recently.
+    pub(crate) fn get(&self) -> Duration {
+        let current = self.lock().filter(|(_, expires_at)| Instant::now() < *expires_at);
+        current.map_or(Duration::ZERO, |(delay, _)| delay)
+    }
+
+    /// A much shorter delay does not keep a longer one from expiring.
+    pub(crate) fn record(&self, delay: Duration) {
+        let (delay, current_delay) = (delay.min(DELAY_MAX), self.get());
+        if 2 * delay >= current_delay {
+            *self.lock() = Some((delay.max(current_delay), Instant::now() + MEMORY));
+        }
+    }
+}
+
+/// Records the losses on `connection`, and reports them to `peer`.
+pub(crate) async fn watch_losses(shared: &Shared, peer: &Peer, connection: &Connection) -> ! {
+    loop {
+        // A new path has a new congestion controller.
+        let mut queue_delays = acknowledged::queue_delays_at_loss(connection);
+        while queue_delays.changed().await.is_ok() {
+            let delay = ATTEMPTS * *queue_delays.borrow_and_update();
+            peer.congestion_delay.record(delay);
+            if peer.version.load(Relaxed) >= REPORTS_SINCE {
+                send_report(shared, peer, delay);
+            }
+            sleep(REPORT_INTERVAL).await;
+        }
+    }
+}
+
+fn send_report(shared: &Shared, peer: &Peer, delay: Duration) {
+    let queue = &peer.queues[index_of_class(Class::Control)];
+    let push_result = queue.push(usize::MAX, |out, _| out.extend_from_slice(&encode_report(delay)));
+    if let PushResult::Queued { dropped: dropped_count, .. } = push_result {
+        shared.stats.add(Counter::DroppedFull, dropped_count as u64);
+        queue.flush();
+    }
+}
+
+fn encode_report(delay: Duration) -> Vec<u8> {
+    let millis = u16::try_from(delay.as_millis()).unwrap_or(u16::MAX);
+    [&REPORT_TAG[..], &millis.to_le_bytes()].concat()
+}
+
+/// The delay that `frame` reports. `None` for a message.
+#[inline]
+pub(crate) fn delay_in(frame: &[u8]) -> Option<Duration> {
+    let millis = u16::from_le_bytes(frame.strip_prefix(&REPORT_TAG)?.try_into().ok()?);
+    Some(Duration::from_millis(millis.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn ms(millis: u64) -> Duration {
+        Duration::from_millis(millis)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_delay_counts_until_the_link_has_stopped_dropping_packets() {
+        let delay = CongestionDelay::default();
+        for (recorded_ms, expected_ms) in [(120, 120), (70, 120), (10, 120), (10, 10)] {
+            delay.record(ms(recorded_ms));
+            assert_eq!(delay.get(), ms(expected_ms), "after {recorded_ms} ms");
+            sleep(MEMORY / 2).await;
+        }
+        sleep(MEMORY / 2).await;
+        assert_eq!(delay.get(), Duration::ZERO);
+    }
+
+    #[test]
+    fn no_report_exceeds_the_limit() {
+        let delay = CongestionDelay::default();
+        delay.record(delay_in(&encode_report(Duration::MAX)).unwrap());
+        assert_eq!(delay.get(), DELAY_MAX);
+        assert_eq!(delay_in(&encode_report(ms(150))), Some(ms(150)));
+        assert_eq!(delay_in(&REPORT_TAG), None);
+    }
+}
