@@ -12,6 +12,8 @@ pub(super) struct Round {
     pub(super) started_at: Time,
     pub(super) completed_cost: u64,
     pub(super) completed_count: u64,
+    /// When the oldest completed call was admitted, and the cost that the window had completed until then.
+    pub(super) oldest_call: Option<(Time, u64)>,
     /// The time from the start of the round to its latest completion.
     pub(super) last_completion: Duration,
     /// The longest time without a completion.

@@ -293,6 +293,16 @@ fn only_a_queue_that_is_far_too_long_serves_its_newest_call() {
     }
 }
 
+/// How many calls are admitted at once.
+fn count_admitted(admission: &mut CallAdmission, now: Time, body_bytes: usize) -> usize {
+    let is_admitted = |id: &u64| {
+        let verdict = admission.judge(now, 0, now + SECOND);
+        admission.on_admitted(now, CallId(*id), body_bytes);
+        verdict == Verdict::Admit
+    };
+    (0..).take_while(is_admitted).count()
+}
+
 #[test]
 fn a_window_that_has_carried_small_calls_admits_few_large_ones() {
     let admitted_count = |body_bytes| {
@@ -305,14 +315,50 @@ fn a_window_that_has_carried_small_calls_admits_few_large_ones() {
             admission.on_ended(now, CallId(0), true);
             admission.on_batch_ended(now, 0, MS);
         }
-        let is_admitted = |id: &u64| {
-            let verdict = admission.judge(now, 0, now + SECOND);
-            admission.on_admitted(now, CallId(*id), body_bytes);
-            verdict == Verdict::Admit
-        };
-        (0..).take_while(is_admitted).count()
+        count_admitted(&mut admission, now, body_bytes)
     };
     assert_eq!([admitted_count(0), admitted_count(2_000)], [3_000, 15]);
+}
+
+/// Many sessions open while a few callers write, and then they all write.
+#[test]
+fn small_calls_among_large_ones_reserve_no_room_for_more_large_ones() {
+    let admitted_count = |small_count| {
+        let mut admission = CallAdmission::new(BusyWindows::default());
+        let mut now = Time::ZERO;
+        for _ in 0..20 {
+            for body_bytes in core::iter::repeat_n(0, small_count).chain([2_000; 4]) {
+                assert_eq!(admission.judge(now, 0, now + SECOND), Verdict::Admit);
+                admission.on_admitted(now, CallId(0), body_bytes);
+                admission.on_ended(now, CallId(0), true);
+            }
+            now = now + 10 * MS;
+            admission.on_batch_ended(now, 0, MS);
+        }
+        count_admitted(&mut admission, now, 2_000)
+    };
+    let (alone, among_small_calls) = (admitted_count(0), admitted_count(100));
+    assert!(alone >= 300 && among_small_calls <= alone + 1, "{alone}, {among_small_calls}");
+}
+
+/// The decisions of transactions wait behind the payloads of later ones, and then arrive together.
+#[test]
+fn calls_that_complete_together_do_not_inflate_the_rate() {
+    let mut admission = CallAdmission::new(BusyWindows::default());
+    let mut now = Time::ZERO;
+    (0..100).for_each(|id| admission.on_admitted(now, CallId(id), 2_000));
+    admission.window.note_timeout(SECOND);
+    for (ids, wait) in [(0..1, 900 * MS), (1..100, 100 * MS)] {
+        now = now + wait;
+        ids.for_each(|id| admission.on_ended(now, CallId(id), true));
+        admission.on_batch_ended(now, 0, MS);
+    }
+    admission.on_admitted(now, CallId(0), 2_000);
+    now = now + 100 * MS;
+    admission.on_ended(now, CallId(0), true);
+    admission.on_batch_ended(now, 0, MS);
+    let count = count_admitted(&mut admission, now, 2_000);
+    assert!((50..=200).contains(&count), "{count} calls, on a path that completes 100 per second");
 }
 
 #[test]

@@ -66,6 +66,8 @@ pub(in crate::runtime) struct BusyWindows(Arc<AtomicUsize>);
 pub(super) struct Charge {
     admitted_at: Time,
     cost: u64,
+    /// The window's `completed_cost` at that time.
+    completed_before: u64,
     /// Whether so little was open before the call that it met no queue of this window.
     is_first: bool,
 }
@@ -83,9 +85,13 @@ struct Drain {
 pub(super) struct Window {
     /// Applies where it exceeds the minimum.
     limit: u64,
+    /// If the limit is a [reserve](Self::reserve), the size of the bodies that it has room for.
+    reserved_bytes: Option<u64>,
     busy_windows: BusyWindows,
     open_cost: u64,
     open_count: usize,
+    /// The total since the start. It wraps around.
+    completed_cost: u64,
     /// The latency above which the limit is cut.
     allowed_latency: Duration,
     /// The mean latency of the last round's slow calls. Zero if it had none.
@@ -131,9 +137,11 @@ impl Window {
     pub(super) fn new(busy_windows: BusyWindows) -> Self {
         Self {
             limit: 0,
+            reserved_bytes: None,
             busy_windows,
             open_cost: 0,
             open_count: 0,
+            completed_cost: 0,
             allowed_latency: ROUND_MIN,
             latency: Duration::ZERO,
             lowest_latency: RecentMinimum::default(),
@@ -250,9 +258,13 @@ impl Window {
         self.may_exceed_limit = false;
         let is_first = !self.exceeds_minimum();
         self.note_size(now, cost);
+        let open_bytes = self.open_cost - CALL_COST * self.open_count as u64;
+        if self.reserved_bytes.take_if(|reserved_bytes| open_bytes >= *reserved_bytes).is_some() {
+            self.limit_to_open_calls();
+        }
         self.round.exceeded_minimum |= !is_first;
         self.last_progress_at = now;
-        Charge { admitted_at: now, cost, is_first }
+        Charge { admitted_at: now, cost, completed_before: self.completed_cost, is_first }
     }
 
     /// Measures again if the calls have become far larger. The rate of small calls, such as those that
@@ -261,11 +273,15 @@ impl Window {
         let is_large = self.call_cost > 0 && cost > 4 * self.call_cost;
         self.large_count = if is_large { self.large_count.saturating_add(1) } else { 0 };
         if self.large_count == LARGE_CALLS_IN_A_ROW {
-            let initial_limit = self.limit_for(self.round_trip + 2 * self.sync_time);
-            self.limit = self.limit.min(self.open_cost.max(initial_limit));
+            self.limit_to_open_calls();
             (self.rate, self.is_starting) = (0.0, true);
             self.restart_round(now);
         }
+    }
+
+    fn limit_to_open_calls(&mut self) {
+        let initial_limit = self.limit_for(self.round_trip + 2 * self.sync_time);
+        self.limit = self.limit.min(self.open_cost.max(initial_limit));
     }
 
     fn restart_round(&mut self, now: Time) {
@@ -319,7 +335,11 @@ impl Window {
             self.aborted_calls.push_back(charge);
             self.aborted_cost += charge.cost;
         }
+        self.completed_cost = self.completed_cost.wrapping_add(charge.cost);
         let round = &mut self.round;
+        if round.oldest_call.is_none_or(|(admitted_at, _)| charge.admitted_at < admitted_at) {
+            round.oldest_call = Some((charge.admitted_at, charge.completed_before));
+        }
         round.completed_cost += charge.cost;
         round.completed_count += 1;
         let elapsed = now.since(round.started_at);
@@ -401,8 +421,9 @@ impl Window {
         let has_queue = round.was_full
             || self.has_conflicts
             || self.latency.min(round.last_latency) > allowed_latency.max(self.usable_timeout());
+        self.reserved_bytes.take_if(|_| round.was_full);
         if !has_queue {
-            self.limit = self.limit.max(self.cost_for(self.reserved_time()));
+            self.reserve(&round);
         } else if self.latency <= allowed_latency {
             if round.was_full {
                 // Slightly too much, so that a drain follows and corrects a base that is too high.
@@ -447,9 +468,22 @@ impl Window {
         // The open calls may be stuck.
         let oldest_start = Time::ZERO + now.since(Time::ZERO + self.latency_max());
         self.forget_aborted(oldest_start.min(round.started_at));
-        let rate = round.completed_cost as f64 / now.since(round.started_at).as_secs_f64();
+        let rate = self.rate_of(&round, now);
         self.rate = rate.max(self.rate * RATE_DECAY);
         round
+    }
+
+    /// Calls that complete together were worked on before their round began. If the round's rate is
+    /// too high for that reason, it is measured over the life of its oldest call, as in BBR.
+    fn rate_of(&self, round: &Round, now: Time) -> f64 {
+        let rate_since = |since: Time, cost: u64| cost as f64 / now.since(since).as_secs_f64();
+        let rate = rate_since(round.started_at, round.completed_cost);
+        let oldest_call =
+            round.oldest_call.filter(|(admitted_at, _)| *admitted_at < round.started_at);
+        let lasting_rate = oldest_call.map_or(rate, |(admitted_at, completed_before)| {
+            rate_since(admitted_at, self.completed_cost.wrapping_sub(completed_before))
+        });
+        if rate > lasting_rate * RATE_GAIN_MIN { lasting_rate } else { rate }
     }
 
     /// Takes the latency from `round`, and the base too if the round had no queue of this window.
@@ -497,6 +531,19 @@ impl Window {
     /// Little's law: the open cost that gives `latency` at the measured rate.
     fn cost_for(&self, latency: Duration) -> u64 {
         (self.rate * latency.as_secs_f64()) as u64
+    }
+
+    /// Makes room for more calls like those of `round`. Its small calls do not show that the links
+    /// could carry as many bytes as they cost.
+    fn reserve(&mut self, round: &Round) {
+        let cost = self.cost_for(self.reserved_time());
+        if cost > self.limit {
+            let body_bytes = round.completed_cost - CALL_COST * round.completed_count;
+            let bytes = (cost as f64 * body_bytes as f64 / round.completed_cost as f64) as u64;
+            self.reserved_bytes =
+                Some(self.reserved_bytes.unwrap_or(self.limit).max(bytes).max(LIMIT_MIN));
+            self.limit = cost;
+        }
     }
 
     /// How much of the present load the window keeps room for, in case the path stalls.
