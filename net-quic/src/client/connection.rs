@@ -3,9 +3,10 @@
 use crate::client::call_table::{CallResult, CallTable, NO_CALL, Routing, not_sent};
 use crate::client::connector::Connector;
 use crate::client::directory::Directory;
-use crate::client::liveness::{Monitor, Prober};
+use crate::client::liveness::{Monitor, Prober, silence_period};
 use crate::client::watcher::Watcher;
 use crate::error::CallError;
+use crate::transport::acknowledged;
 use crate::transport::call::{ClientRequest, ClientResponse, GROUPS_SINCE, TIMING_SINCE};
 use crate::transport::close;
 use crate::transport::config::Limits;
@@ -272,9 +273,9 @@ impl ClientConnection {
     pub(super) fn query_leaders(&self, groups: &[GroupId], now: Instant) {
         let mut last_queries =
             self.last_leader_queries.lock().unwrap_or_else(PoisonError::into_inner);
+        let interval = LEADER_QUERY_INTERVAL.max(silence_period(self.round_trip()));
         for &group in groups {
-            let is_due =
-                last_queries.get(&group).is_none_or(|last| now >= *last + LEADER_QUERY_INTERVAL);
+            let is_due = last_queries.get(&group).is_none_or(|last| now >= *last + interval);
             if is_due && self.can_address(group) {
                 last_queries.insert(group, now);
                 self.push(&ClientRequest::Inspect { id: NO_CALL }.for_group(group));
@@ -377,10 +378,10 @@ impl ClientConnection {
     /// Lets QUIC buffer only what it can send in about two round trips and one batch, which leaves its
     /// congestion window room to double. On a slow link, fixed sizes would hold seconds of expired calls.
     fn fit_send_window(&self, bytes_max: u64) {
-        let congestion_window = self.connection.stats().path.cwnd;
-        let batch_bytes = congestion_window.min(BATCH_BYTES_MAX);
+        let window = acknowledged::validated_window(&self.connection);
+        let batch_bytes = window.min(BATCH_BYTES_MAX);
         self.batch_bytes.store(batch_bytes, Relaxed);
-        self.connection.set_send_window(bytes_max.min(2 * congestion_window + batch_bytes));
+        self.connection.set_send_window(bytes_max.min(2 * window + batch_bytes));
     }
 
     /// Writes the requests that callers have left to this task, until the stream is gone.

@@ -369,6 +369,13 @@ impl Client {
             Ok(Answer::Refused(Refusal::DiskFull)) => true,
             // Stay with a leader that is only slow: being redirected back by the other nodes would
             // slow it further.
+            // The watcher learns of a new leader, so a late call is no reason to leave the reported one.
+            Err(CallError::Timeout)
+                if self.leader.is_only_server(node, ResendPolicy::Query)
+                    && !connection.liveness.is_silent() =>
+            {
+                false
+            }
             Err(CallError::Timeout) if connection.is_overloaded() => !is_serving(),
             Err(CallError::Timeout) => !connection.has_responded_recently(started_at),
             Err(CallError::Disconnected(_)) => true,

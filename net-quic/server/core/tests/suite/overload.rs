@@ -247,22 +247,26 @@ async fn overload(
     if is_right { Ok(summary) } else { Err(summary) }
 }
 
-/// Seeds that have found a bug: a long queue in the client, and one that groups share.
+/// Seeds that have found a bug: a long queue in the client, and one that groups share; elections on a
+/// link that drops packets; room for large calls that only small ones had earned.
 const THIN_CLIENT_LINK_SEED: u64 = 11;
 const SHARED_QUEUE_SEED: u64 = 4;
+const DROPPING_LINK_SEED: u64 = 12;
+const MIXED_SIZES_SEED: u64 = 16;
 
 /// `options` gets the number of shards. Groups are drawn if `has_groups`.
-fn survives_overload<A: Runnable>(options: fn(u16) -> A::Options, has_groups: bool) {
+fn survives_overload<A: Runnable>(
+    options: fn(u16) -> A::Options,
+    has_groups: bool,
+    fixed_seeds: &[u64],
+) {
     assert!(!has_groups || A::CONTRACT == Contract::ReplicatedLog);
     let seeds: Vec<u64> = match std::env::var("OVERLOAD_SEEDS") {
         Ok(seeds) => {
             let (first, end) = seeds.split_once("..").expect("OVERLOAD_SEEDS is FIRST..END");
             (first.parse().expect("a seed")..end.parse().expect("a seed")).collect()
         }
-        Err(_) if has_groups => (0..scaled(3)).chain([SHARED_QUEUE_SEED]).collect(),
-        Err(_) => {
-            (0..scaled(3)).chain((A::NAME == Raft::NAME).then_some(THIN_CLIENT_LINK_SEED)).collect()
-        }
+        Err(_) => (0..scaled(3)).chain(fixed_seeds.iter().copied()).collect(),
     };
     let mut failure_count = 0;
     for seed in seeds {
@@ -287,40 +291,40 @@ fn survives_overload<A: Runnable>(options: fn(u16) -> A::Options, has_groups: bo
     assert_eq!(failure_count, 0);
 }
 
-fn survives_with_defaults<A: Runnable>() {
-    survives_overload::<A>(|_| A::Options::default(), false);
+fn survives_with_defaults<A: Runnable>(fixed_seeds: &[u64]) {
+    survives_overload::<A>(|_| A::Options::default(), false, fixed_seeds);
 }
 
 #[test]
 fn paxos_survives_overload() {
-    survives_with_defaults::<Paxos>();
+    survives_with_defaults::<Paxos>(&[]);
 }
 
 #[test]
 fn multipaxos_survives_overload() {
-    survives_with_defaults::<MultiPaxos>();
+    survives_with_defaults::<MultiPaxos>(&[DROPPING_LINK_SEED, MIXED_SIZES_SEED]);
 }
 
 #[test]
 fn raft_survives_overload() {
-    survives_with_defaults::<Raft>();
+    survives_with_defaults::<Raft>(&[THIN_CLIENT_LINK_SEED]);
 }
 
 #[test]
 fn twophase_survives_overload() {
-    survives_with_defaults::<TwoPhase>();
+    survives_with_defaults::<TwoPhase>(&[]);
 }
 
 #[test]
 fn threephase_survives_overload() {
     // Classic mode assumes bounded delays, which a full link does not have.
     let options = |_| threephase::Options { mode: threephase::Mode::Quorum, ..Default::default() };
-    survives_overload::<ThreePhase>(options, false);
+    survives_overload::<ThreePhase>(options, false, &[]);
 }
 
 #[test]
 fn a_replicated_coordinator_survives_overload() {
-    survives_with_defaults::<OverRaft>();
+    survives_with_defaults::<OverRaft>(&[]);
 }
 
 #[test]
@@ -328,10 +332,11 @@ fn shards_survive_overload() {
     survives_overload::<OverShards>(
         |shards| sharded::Options { shards, ..Default::default() },
         false,
+        &[THIN_CLIENT_LINK_SEED],
     );
 }
 
 #[test]
 fn groups_survive_overload() {
-    survives_overload::<Raft>(|_| raft::Options::default(), true);
+    survives_overload::<Raft>(|_| raft::Options::default(), true, &[SHARED_QUEUE_SEED]);
 }
