@@ -28,10 +28,9 @@ const REPORTS_SINCE: u8 = 8;
 const REPORT_TAG: [u8; 6] = [0xff, 0xff, 0xff, 0xff, 0x0f, 0xff];
 /// The shortest time between two reports.
 const REPORT_INTERVAL: Duration = Duration::from_millis(100);
-/// A message that is lost twice meets the full queue this often.
-const ATTEMPTS: u32 = 3;
-/// A longer queue lasts long enough to be measured as the round trip. Or the peer was only paused.
-const DELAY_MAX: Duration = Duration::from_millis(200);
+/// A longer queue lasts long enough to be measured as the round trip, or the peer was only paused.
+/// Timeouts allow three times the delay, which covers a message that is lost twice. More would only slow a failover.
+const DELAY_MAX: Duration = Duration::from_millis(75);
 /// How long a delay counts. Congestion control fills the link again within seconds of a loss.
 const MEMORY: Duration = Duration::from_secs(10);
 
@@ -65,7 +64,8 @@ pub(crate) async fn watch_losses(shared: &Shared, peer: &Peer, connection: &Conn
         // A new path has a new congestion controller.
         let mut queue_delays = acknowledged::queue_delays_at_loss(connection);
         while queue_delays.changed().await.is_ok() {
-            let delay = ATTEMPTS * *queue_delays.borrow_and_update();
+            // The packet that was timed has passed the queue, which was longer for those that it dropped.
+            let delay = *queue_delays.borrow_and_update() * 3 / 2;
             peer.congestion_delay.record(delay);
             if peer.version.load(Relaxed) >= REPORTS_SINCE {
                 send_report(shared, peer, delay);
@@ -107,7 +107,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_delay_counts_until_the_link_has_stopped_dropping_packets() {
         let delay = CongestionDelay::default();
-        for (recorded_ms, expected_ms) in [(120, 120), (70, 120), (10, 120), (10, 10)] {
+        for (recorded_ms, expected_ms) in [(60, 60), (35, 60), (10, 60), (10, 10)] {
             delay.record(ms(recorded_ms));
             assert_eq!(delay.get(), ms(expected_ms), "after {recorded_ms} ms");
             sleep(MEMORY / 2).await;

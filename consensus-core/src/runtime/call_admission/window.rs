@@ -483,7 +483,9 @@ impl Window {
         let lasting_rate = oldest_call.map_or(rate, |(admitted_at, completed_before)| {
             rate_since(admitted_at, self.completed_cost.wrapping_sub(completed_before))
         });
-        if rate > lasting_rate * RATE_GAIN_MIN { lasting_rate } else { rate }
+        // While the window starts, the rate really rises from round to round.
+        let is_rising = self.is_starting && round.was_full;
+        if rate > lasting_rate * RATE_GAIN_MIN && !is_rising { lasting_rate } else { rate }
     }
 
     /// Takes the latency from `round`, and the base too if the round had no queue of this window.
