@@ -8,9 +8,7 @@ use crate::{
     support::{TIMEOUT, workload::Workload},
 };
 use bytes::Bytes;
-use consensus_core::{
-    Algorithm, Contract, GroupId, runtime::Runnable, sharded, sim::suite::scaled,
-};
+use consensus_core::{Contract, GroupId, runtime::Runnable, sharded, sim::suite::scaled};
 use consensus_node_core::{
     compiled,
     replicated::{OverRaft, OverShards},
