@@ -94,8 +94,6 @@ pub(super) struct CallTable {
     last_serial: u32,
     /// The IDs of the unsent calls, oldest first, mixed with those of calls that have ended since.
     send_order: VecDeque<u64>,
-    /// Whether a call has expired unsent since `send_order` was last empty.
-    is_backlogged: bool,
     /// The last [open write](Call::as_open_write) that ended without a response, until one arrives.
     abandoned_write: Option<(u64, GroupId)>,
     /// The one call whose latency is being measured, and when it was sent.
@@ -157,7 +155,7 @@ impl CallTable {
         self.waiting_call(id).is_some()
     }
 
-    /// Takes the next unsent request that can still finish in time, and returns it with its ID and
+    /// Takes the oldest unsent request that can still finish in time, and returns it with its ID and
     /// the time that it has left. Its call counts as sent from now on.
     pub(super) fn next_request(&mut self, now: Instant) -> Option<(u64, ClientRequest, Duration)> {
         if starts_batch(self.send_order.len()) {
@@ -170,42 +168,23 @@ impl CallTable {
         }
         let timed_call_age = self.timed_call.map(|(_, sent_at)| now - sent_at);
         let time_needed = self.latency.max(timed_call_age.unwrap_or_default()) * 3 / 2;
-        while let Some(id) = self.pop_next_id(now) {
+        while let Some(id) = self.send_order.pop_front() {
             if let Some(call) = self.waiting_call(id)
                 && let Stage::Unsent { request, queued_at, deadline } =
                     mem::replace(&mut call.stage, Stage::Sent)
             {
-                // The estimate may be wrong, so it rejects no call that has waited for less than a
-                // fifth of its timeout.
+                // On an overloaded link the oldest call is always about to expire, so sending it would
+                // make every response late. The estimate may be wrong, so it rejects no call that has
+                // waited for less than a fifth of its timeout.
                 let time_left = deadline - now;
                 if now <= deadline && time_left >= time_needed.min(4 * (now - queued_at)) {
                     self.timed_call.get_or_insert((id, now));
                     return Some((id, request, time_left));
                 }
                 call.end(Ok(busy(id)));
-                self.is_backlogged = true;
             }
         }
-        self.is_backlogged = false;
         None
-    }
-
-    /// The oldest call, unless it has spent half its timeout in a backlog. There the oldest is always
-    /// about to expire, and the node would reject it after it has used the link. The newest has time to spare.
-    fn pop_next_id(&mut self, now: Instant) -> Option<u64> {
-        while self.is_backlogged {
-            let id = *self.send_order.front()?;
-            match self.waiting_call(id).map(|call| &call.stage) {
-                Some(&Stage::Unsent { queued_at, deadline, .. })
-                    if deadline - now < now - queued_at =>
-                {
-                    return self.send_order.pop_back();
-                }
-                Some(_) => break,
-                None => drop(self.send_order.pop_front()),
-            }
-        }
-        self.send_order.pop_front()
     }
 
     /// Stores a call's result and wakes its caller, unless the call has ended.
@@ -331,20 +310,6 @@ mod tests {
         let request = table.next_request(start + Duration::from_secs(1));
         assert_eq!(request.map(|(id, ..)| id), Some(patient));
         assert_eq!(table.remove(late), Ok(busy(late)));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_backlog_sends_its_newest_call_first_but_starves_no_patient_one() {
-        let mut table = CallTable::default();
-        let start = Instant::now();
-        let at = |millis| start + Duration::from_millis(millis);
-        let [expired, patient, old, new] =
-            [900, 9_000, 1_500, 1_900].map(|millis| insert(&mut table, at(millis)));
-        let mut next_id = || table.next_request(at(1_000)).map(|(id, ..)| id);
-        assert_eq!([(); 4].map(|()| next_id()), [Some(patient), Some(new), Some(old), None]);
-        assert_eq!(table.remove(expired), Ok(busy(expired)));
-        let [first, _] = [1_500, 1_900].map(|millis| insert(&mut table, at(millis)));
-        assert_eq!(table.next_request(at(1_000)).map(|(id, ..)| id), Some(first));
     }
 
     #[test]

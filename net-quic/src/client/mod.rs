@@ -54,8 +54,7 @@ use std::{sync::Arc, time::Duration};
 ///
 /// Calls wait in the client until the connection can send them within about two round trips. A call
 /// that expires or is dropped before then is never sent; an expired one is rejected as `Busy`.
-/// A backlog in which calls expire sends its newest first. Dropping a call's future after it was sent
-/// does not cancel the command.
+/// Dropping a call's future later does not cancel the command.
 ///
 /// # Silent nodes
 ///

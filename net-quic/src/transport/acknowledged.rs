@@ -16,9 +16,9 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// What any path is assumed to carry in [`ASSUMED_ROUND`], or in a shorter round trip: QUIC's usual
+/// What any path is assumed to carry in [`ASSUMED_ROUND`], or in a shorter round trip: QUIC's limit for an
 /// initial window [RFC 9002, section 7.2].
-const ASSUMED_BYTES: u64 = 12_000;
+const ASSUMED_BYTES: u64 = 14_720;
 const ASSUMED_ROUND: Duration = Duration::from_millis(20);
 
 /// The packets acknowledged on the connection's current path.
