@@ -19,6 +19,7 @@ use tokio::sync::watch;
 /// What any path is assumed to carry in [`ASSUMED_ROUND`], or in a shorter round trip: QUIC's limit for an
 /// initial window [RFC 9002, section 7.2].
 const ASSUMED_BYTES: u64 = 14_720;
+/// A longer path is assumed to carry more in proportion, so that it starts no slower.
 const ASSUMED_ROUND: Duration = Duration::from_millis(20);
 
 /// The packets acknowledged on the connection's current path.
@@ -97,6 +98,7 @@ impl Delivery {
         self.most_bytes = self.most_bytes.max(self.round_bytes);
     }
 
+    /// The path may have become slower, so only its latest rounds still count.
     fn on_loss(&mut self) {
         self.most_bytes = self.previous_bytes.max(self.round_bytes);
     }

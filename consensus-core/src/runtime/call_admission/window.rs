@@ -421,6 +421,7 @@ impl Window {
         let has_queue = round.was_full
             || self.has_conflicts
             || self.latency.min(round.last_latency) > allowed_latency.max(self.usable_timeout());
+        // A full window measures its limit, which is then no longer a reserve.
         self.reserved_bytes.take_if(|_| round.was_full);
         if !has_queue {
             self.reserve(&round);
