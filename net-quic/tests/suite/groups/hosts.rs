@@ -1,7 +1,7 @@
 //! Three hosts and their clients.
 #![allow(unreachable_pub)]
 
-use crate::cluster::WAIT_LIMIT;
+use super::WAIT_LIMIT;
 use bytes::Bytes;
 use consensus_core::{GroupId, Index, NodeId, StateMachine, service::replicated_log::Limits};
 use net_quic::{

@@ -16,8 +16,9 @@ mod reach;
 mod removal;
 mod scale;
 mod sessions;
-mod sharing;
 mod single_group;
 mod starts;
 mod stopped;
 mod upgrade;
+
+use crate::cluster::WAIT_LIMIT;

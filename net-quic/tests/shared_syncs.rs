@@ -1,12 +1,23 @@
 //! One disk and one connection for all groups, and a restart.
+//!
+//! Not part of the suite, whose unoptimized hosts are too slow to form batches: see `.cargo/rustc`.
+#![allow(clippy::unwrap_used)]
 
-use super::hosts::{Hosts, add, open_session};
-use crate::cluster::until;
+#[allow(dead_code, reason = "the suite uses the rest")]
+#[path = "suite/groups/hosts.rs"]
+mod hosts;
+
 use consensus_core::GroupId;
-use net_quic::{Role, node::GroupState};
-use std::{fs, time::Instant};
+use hosts::{Hosts, add, open_session};
+use net_quic::{Role, node::GroupState, testing::until};
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
 use tokio::task::JoinSet;
 
+/// A timeout that only a failing test reaches.
+const WAIT_LIMIT: Duration = Duration::from_secs(20);
 const GROUP_COUNT: u32 = 48;
 const CALLS_PER_CLIENT: u64 = 40;
 
