@@ -11,6 +11,7 @@ use crate::transport::deadline;
 use crate::transport::hello::Hello;
 use crate::transport::link::LinkControl;
 use crate::transport::resolver::HostNameCache;
+use crate::transport::uplink::Uplink;
 use crate::{
     pki::{expiry, tls, verify},
     transport::{close, handshake, quic, race, socket},
@@ -97,7 +98,12 @@ impl Connector {
             sockets: Mutex::new(Some([None, None])),
             revoked: Mutex::new(RevokedCertificates::from_crls(identity.revoked())?),
             endpoint_config: quic::endpoint_config(identity),
-            client_config: RwLock::new(quic::client_config(identity, tls::CLIENT_ALPN, &limits)?),
+            client_config: RwLock::new(quic::client_config(
+                identity,
+                tls::CLIENT_ALPN,
+                &limits,
+                &Uplink::default(),
+            )?),
             identity: Mutex::new(identity.clone()),
             not_after,
             hello,
@@ -146,7 +152,8 @@ impl Connector {
             });
         }
         verify::check_replacement(&current_identity, identity)?;
-        let client_config = quic::client_config(identity, tls::CLIENT_ALPN, &self.limits)?;
+        let client_config =
+            quic::client_config(identity, tls::CLIENT_ALPN, &self.limits, &Uplink::default())?;
         let revoked_certificates = RevokedCertificates::from_crls(identity.revoked())?;
         *self.client_config.write().unwrap_or_else(PoisonError::into_inner) = client_config;
         self.not_after.send_replace(certificate_info.not_after);

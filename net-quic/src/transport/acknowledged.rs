@@ -3,6 +3,10 @@
 //! Quinn reports these only to the congestion controller. Its count of ACK frames would not do: a
 //! peer that no longer hears this node repeats old acknowledgements along with its own data.
 
+use super::{
+    pacing::Pacer,
+    uplink::{Sample, Uplink},
+};
 use quinn::{
     Connection,
     congestion::{Controller, ControllerFactory, ControllerMetrics},
@@ -42,13 +46,27 @@ pub(super) fn queue_delays_at_loss(connection: &Connection) -> watch::Receiver<D
     controller_of(connection).queue_delay_at_loss.subscribe()
 }
 
+/// [Paces](super::pacing) `connection`, whose send window is `send_window`, for as long as it is polled.
+pub(super) async fn pace(connection: &Connection, send_window: u64) -> ! {
+    loop {
+        // A new path has a new congestion controller.
+        let mut wake_times = controller_of(connection).pacer.subscribe();
+        while wake_times.changed().await.is_ok() {
+            let wake_at = *wake_times.borrow_and_update();
+            tokio::time::sleep_until(wake_at.into()).await;
+            // Changes nothing, but makes quinn try to send.
+            connection.set_send_window(send_window);
+        }
+    }
+}
+
 /// The part of the congestion window that the path is known to carry in a round trip. The window
 /// itself begins large, and stays so until it is used [RFC 7661].
 pub(crate) fn validated_window(connection: &Connection) -> u64 {
     let controller = controller_of(connection);
     let assumed_rounds = controller.shortest_round_trip.div_duration_f64(ASSUMED_ROUND).max(1.0);
     let assumed_bytes = (ASSUMED_BYTES as f64 * assumed_rounds) as u64;
-    controller.window().min(controller.delivery.most_bytes.max(assumed_bytes))
+    controller.inner.window().min(controller.delivery.most_bytes.max(assumed_bytes))
 }
 
 fn controller_of(connection: &Connection) -> CountingController {
@@ -56,14 +74,17 @@ fn controller_of(connection: &Connection) -> CountingController {
     *controller.expect("every connection is configured with a `CountingFactory`")
 }
 
-/// Adds the count to the controllers of another factory.
-pub(super) struct CountingFactory<F>(pub(super) Arc<F>);
+/// Adds the count and [pacing](super::pacing) to the controllers of another factory, and couples them
+/// through an uplink.
+pub(super) struct CountingFactory<F>(pub(super) Arc<F>, pub(super) Uplink);
 
 impl<F: ControllerFactory> ControllerFactory for CountingFactory<F> {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
         let inner = Arc::clone(&self.0).build(now, current_mtu);
         Box::new(CountingController {
             inner,
+            uplink: self.1.clone(),
+            pacer: Pacer::new(now, current_mtu.into()),
             packet_count: 0,
             latest_round_trip: None,
             shortest_round_trip: Duration::ZERO,
@@ -106,6 +127,8 @@ impl Delivery {
 
 struct CountingController {
     inner: Box<dyn Controller>,
+    uplink: Uplink,
+    pacer: Pacer,
     packet_count: u64,
     latest_round_trip: Option<Duration>,
     shortest_round_trip: Duration,
@@ -113,8 +136,17 @@ struct CountingController {
     queue_delay_at_loss: watch::Sender<Duration>,
 }
 
+impl CountingController {
+    fn sample(&self, now: Instant) -> Sample {
+        let round_trip = self.latest_round_trip.unwrap_or_default();
+        let queue_delay = round_trip.saturating_sub(self.shortest_round_trip);
+        Sample { at: now, queue_delay, window: self.inner.window() }
+    }
+}
+
 impl Controller for CountingController {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
+        self.pacer.on_sent(now, bytes);
         self.inner.on_sent(now, bytes, last_packet_number);
     }
 
@@ -141,6 +173,13 @@ impl Controller for CountingController {
         largest_acked: Option<u64>,
     ) {
         self.inner.on_end_acks(now, in_flight, app_limited, largest_acked);
+        if self.uplink.take_shared_loss(self.sample(now)) {
+            // As if the packet that was just acknowledged had been lost.
+            let sent = now - self.latest_round_trip.unwrap_or_default();
+            self.inner.on_congestion_event(now, sent, false, 0);
+        }
+        self.pacer.on_acks(in_flight);
+        self.pacer.set_pace(now, self.inner.window(), self.shortest_round_trip);
     }
 
     fn on_congestion_event(
@@ -150,18 +189,24 @@ impl Controller for CountingController {
         is_persistent: bool,
         lost_bytes: u64,
     ) {
-        let round_trip = self.latest_round_trip.unwrap_or_default();
-        self.queue_delay_at_loss.send_replace(round_trip.saturating_sub(self.shortest_round_trip));
+        let before = self.sample(now);
+        self.queue_delay_at_loss.send_replace(before.queue_delay);
         self.delivery.on_loss();
+        self.pacer.on_lost(lost_bytes);
+        self.pacer.has_overflowed |= before.has_queue();
         self.inner.on_congestion_event(now, sent, is_persistent, lost_bytes);
+        if self.inner.window() < before.window {
+            self.uplink.report_loss(before);
+        }
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
+        self.pacer.packet_bytes = new_mtu.into();
         self.inner.on_mtu_update(new_mtu);
     }
 
     fn window(&self) -> u64 {
-        self.inner.window()
+        self.pacer.limit(self.inner.window(), || tokio::time::Instant::now().into_std())
     }
 
     fn metrics(&self) -> ControllerMetrics {
@@ -170,7 +215,14 @@ impl Controller for CountingController {
 
     fn clone_box(&self) -> Box<dyn Controller> {
         let queue_delay_at_loss = self.queue_delay_at_loss.clone();
-        Box::new(Self { inner: self.inner.clone_box(), queue_delay_at_loss, ..*self })
+        let (uplink, pacer) = (self.uplink.clone(), self.pacer.clone());
+        Box::new(Self {
+            inner: self.inner.clone_box(),
+            uplink,
+            pacer,
+            queue_delay_at_loss,
+            ..*self
+        })
     }
 
     fn initial_window(&self) -> u64 {

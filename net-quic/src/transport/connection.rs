@@ -1,5 +1,6 @@
 //! Runs one connection between two nodes, from the end of its handshake until it closes.
 
+use crate::transport::acknowledged;
 use crate::transport::bulk;
 use crate::transport::close::{CLOSED, DROPPED_REASON};
 use crate::transport::cluster_settings::{ConnectionId, Verdict, exchange::Exchange};
@@ -214,13 +215,15 @@ async fn serve(
         exchange.run(established.send, established.frames, shared.limits.frame_deadline);
     let revocation = shared.wait_until_revoked(connection);
     let losses = congestion::watch_losses(shared, peer, connection);
-    tokio::pin!(expiry, revocation, exchange_task, losses);
+    let pacing = acknowledged::pace(connection, shared.limits.send_window);
+    tokio::pin!(expiry, revocation, exchange_task, losses, pacing);
     loop {
         tokio::select! {
             close_reason = &mut expiry => return close_reason,
             close_reason = &mut revocation => return close_reason,
             close_reason = &mut exchange_task => return close_reason,
             never = &mut losses => never,
+            never = &mut pacing => never,
             stream = connection.accept_uni() => match stream {
                 Ok(stream) => {
                     // A peer opens streams only if it accepts this lineage.

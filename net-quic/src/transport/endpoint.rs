@@ -24,6 +24,7 @@ use crate::transport::shared::Shared;
 use crate::transport::snapshots::SnapshotTransfers;
 use crate::transport::stats::Stats;
 use crate::transport::tenancy::Tenancy;
+use crate::transport::uplink::Uplink;
 use crate::{
     pki::{expiry, tls},
     transport::{accept, close, quic, socket},
@@ -116,10 +117,11 @@ impl Endpoint {
             listed_at: None,
             details: None,
         };
+        let uplink = Uplink::default();
         let (quinn, socket) = socket::open(
             config.address,
             quic::endpoint_config(&config.identity),
-            Some(quic::server_config(&config.identity, &limits)?),
+            Some(quic::server_config(&config.identity, &limits, &uplink)?),
             config.link.as_ref(),
         )?;
         let shared = Arc::new(Shared {
@@ -152,7 +154,9 @@ impl Endpoint {
                 &config.identity,
                 tls::PEER_ALPN,
                 &limits,
+                &uplink,
             )?),
+            uplink,
             handlers_by_group: RwLock::default(),
             transfers_by_group: RwLock::default(),
             service: RwLock::default(),

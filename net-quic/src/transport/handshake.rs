@@ -310,10 +310,11 @@ mod tests {
         };
         let any_port = ([127, 0, 0, 1], 0).into();
         let identity = authority.issue(Role::Node(node)).unwrap();
-        let server_config = quic::server_config(&identity, &limits).unwrap();
+        let server_config = quic::server_config(&identity, &limits, &Default::default()).unwrap();
         let server = quinn::Endpoint::server(server_config, any_port).unwrap();
         let identity = authority.issue(Role::Client).unwrap();
-        let config = quic::client_config(&identity, tls::CLIENT_ALPN, &limits).unwrap();
+        let config =
+            quic::client_config(&identity, tls::CLIENT_ALPN, &limits, &Default::default()).unwrap();
         let client = quinn::Endpoint::client(any_port).unwrap();
         let address = server.local_addr().unwrap();
         let connecting = client.connect_with(config, address, &dns_name(cluster, node));

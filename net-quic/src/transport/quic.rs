@@ -6,6 +6,7 @@ use crate::pki::tls;
 use crate::transport::acknowledged::CountingFactory;
 use crate::transport::config::Limits;
 use crate::transport::deadline;
+use crate::transport::uplink::Uplink;
 use quinn::{
     AckFrequencyConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt,
     congestion::CubicConfig,
@@ -80,7 +81,7 @@ fn keep_alive_interval(limits: &Limits) -> Duration {
     }
 }
 
-fn transport_config(limits: &Limits) -> Arc<TransportConfig> {
+fn transport_config(limits: &Limits, uplink: &Uplink) -> Arc<TransportConfig> {
     let mut config = TransportConfig::default();
     let mut congestion = CubicConfig::default();
     congestion.initial_window(INITIAL_WINDOW_BYTES);
@@ -105,7 +106,10 @@ fn transport_config(limits: &Limits) -> Arc<TransportConfig> {
         .max_idle_timeout(IdleTimeout::try_from(limits.idle_timeout).ok())
         .keep_alive_interval(Some(keep_alive_interval(limits)))
         .initial_rtt(limits.initial_rtt)
-        .congestion_controller_factory(Arc::new(CountingFactory(Arc::new(congestion))))
+        .congestion_controller_factory(Arc::new(CountingFactory(
+            Arc::new(congestion),
+            uplink.clone(),
+        )))
         .datagram_receive_buffer_size(None)
         .allow_spin(false);
     Arc::new(config)
@@ -115,10 +119,11 @@ fn transport_config(limits: &Limits) -> Arc<TransportConfig> {
 pub(crate) fn server_config(
     identity: &Identity,
     limits: &Limits,
+    uplink: &Uplink,
 ) -> Result<quinn::ServerConfig, NetError> {
     let mut config = quinn::ServerConfig::with_crypto(Arc::new(tls::server_config(identity)?));
     config
-        .transport_config(transport_config(limits))
+        .transport_config(transport_config(limits, uplink))
         .time_source(Arc::new(tls::WallClock))
         .max_incoming(limits.handshakes)
         .incoming_buffer_size(64 << 10)
@@ -133,9 +138,10 @@ pub(crate) fn client_config(
     identity: &Identity,
     alpn: &[u8],
     limits: &Limits,
+    uplink: &Uplink,
 ) -> Result<quinn::ClientConfig, NetError> {
     let mut config = quinn::ClientConfig::new(Arc::new(tls::client_config(identity, alpn)?));
-    config.transport_config(transport_config(limits));
+    config.transport_config(transport_config(limits, uplink));
     #[cfg(feature = "simulation")]
     crate::simulation::handshake::seed_client(&mut config);
     Ok(config)
@@ -171,7 +177,8 @@ mod tests {
         let authority = ClusterCa::generate(ClusterId(7)).unwrap();
         let identity = authority.issue(Role::Node(NodeId(1))).unwrap();
         let config = Arc::new(endpoint_config(&identity));
-        let listener_config = Arc::new(server_config(&identity, &Limits::default()).unwrap());
+        let listener_config =
+            Arc::new(server_config(&identity, &Limits::default(), &Uplink::default()).unwrap());
         let mut node = quinn_proto::Endpoint::new(config, Some(listener_config), true, None);
         // Generate connection IDs as the previous incarnation did.
         let mut connection_id_key = [0; 8];

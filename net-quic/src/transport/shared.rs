@@ -24,6 +24,7 @@ use crate::transport::server::Serve;
 use crate::transport::snapshots::SnapshotTransfers;
 use crate::transport::stats::{Counter, Stats};
 use crate::transport::tenancy::Tenancy;
+use crate::transport::uplink::Uplink;
 use consensus_core::platform;
 use consensus_core::{DiskId, Epoch, GroupId, NodeId, sorted::SortedMap};
 use rand::RngExt;
@@ -85,6 +86,7 @@ pub(crate) struct Shared {
     /// The view that is pushed to clients. `None` until anything is known.
     pub(crate) view: watch::Sender<Option<GroupView>>,
     pub(crate) dialer_config: RwLock<quinn::ClientConfig>,
+    pub(crate) uplink: Uplink,
     pub(crate) handlers_by_group: RwLock<SortedMap<GroupId, Arc<dyn Deliver>>>,
     pub(crate) transfers_by_group: RwLock<SortedMap<GroupId, Arc<SnapshotTransfers>>>,
     pub(crate) service: RwLock<Option<Arc<dyn Serve>>>,

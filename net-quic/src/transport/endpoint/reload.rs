@@ -27,9 +27,9 @@ impl Endpoint {
     pub fn reload(&self, identity: &Identity) -> Result<(), NetError> {
         let mut current_identity = self.identity();
         self.check_replacement(&current_identity, identity)?;
-        let limits = &self.shared.limits;
-        let server_config = quic::server_config(identity, limits)?;
-        let client_config = quic::client_config(identity, tls::PEER_ALPN, limits)?;
+        let (limits, uplink) = (&self.shared.limits, &self.shared.uplink);
+        let server_config = quic::server_config(identity, limits, uplink)?;
+        let client_config = quic::client_config(identity, tls::PEER_ALPN, limits, uplink)?;
         let revoked_certificates = RevokedCertificates::from_crls(identity.revoked())?;
         self.shared.quinn.set_server_config(Some(server_config));
         let dialer_config = self.shared.dialer_config.write();
@@ -87,7 +87,8 @@ impl Endpoint {
 
     async fn probe_peers(&self, candidate: &Identity) -> Result<Vec<(NodeId, Verdict)>, NetError> {
         let shared = &*self.shared;
-        let config = &quic::client_config(candidate, tls::PROBE_ALPN, &shared.limits)?;
+        let config =
+            &quic::client_config(candidate, tls::PROBE_ALPN, &shared.limits, &shared.uplink)?;
         let peers = shared.peer_table.all().into_iter();
         let probe_futures = peers.filter_map(|peer| {
             let (node, address) = (peer.node, peer.connection()?.remote_address());

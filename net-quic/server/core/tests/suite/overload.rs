@@ -246,11 +246,13 @@ async fn overload(
 }
 
 /// Seeds that have found a bug: a long queue in the client, and one that groups share; elections on a
-/// link that drops packets; room for large calls that only small ones had earned.
+/// link that drops packets; room for large calls that only small ones had earned; bursts in both
+/// directions of a long, thin link.
 const THIN_CLIENT_LINK_SEED: u64 = 11;
 const SHARED_QUEUE_SEED: u64 = 4;
 const DROPPING_LINK_SEED: u64 = 12;
 const MIXED_SIZES_SEED: u64 = 16;
+const LONG_THIN_LINK_SEED: u64 = 19;
 
 /// `options` gets the number of shards. Groups are drawn if `has_groups`.
 fn survives_overload<A: Runnable>(
@@ -336,5 +338,9 @@ fn shards_survive_overload() {
 
 #[test]
 fn groups_survive_overload() {
-    survives_overload::<Raft>(|_| raft::Options::default(), true, &[SHARED_QUEUE_SEED]);
+    survives_overload::<Raft>(
+        |_| raft::Options::default(),
+        true,
+        &[SHARED_QUEUE_SEED, LONG_THIN_LINK_SEED],
+    );
 }

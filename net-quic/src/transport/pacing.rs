@@ -1,0 +1,142 @@
+//! Spreads the packets of a slow, long path more finely than quinn does.
+//!
+//! Quinn paces in bursts of ten packets, which is more than the queue of a slow link holds. It also
+//! sends no acknowledgement while data waits for the congestion window. If both sides have data, as with
+//! groups and shards, each then acknowledges a whole burst at once, and gets the next one in return.
+//! The window never grows beyond the queue, and the link stays almost idle.
+//!
+//! A controller cannot set quinn's pace, so this one shows less of its window while it has no credit.
+
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+
+/// The packets that may leave together.
+const BURST_PACKETS: u32 = 3;
+/// On a faster path, a queue holds quinn's bursts, and timers would be too coarse.
+const INTERVAL_MIN: Duration = Duration::from_millis(4);
+
+#[derive(Clone, Debug)]
+pub(super) struct Pacer {
+    /// Only a link that has overflowed is known to be slow.
+    pub(super) has_overflowed: bool,
+    pub(super) packet_bytes: u64,
+    /// The time per packet, while the path is paced.
+    interval: Option<Duration>,
+    /// Too high by the acknowledgements that were sent since the last one arrived.
+    in_flight_bytes: u64,
+    /// When the packets sent so far would have left at an even pace.
+    drains_at: Instant,
+    /// When quinn must be woken, because it has no timer for a window that opens by itself.
+    wake_at: watch::Sender<Instant>,
+}
+
+impl Pacer {
+    pub(super) fn new(now: Instant, packet_bytes: u64) -> Self {
+        Self {
+            has_overflowed: false,
+            packet_bytes,
+            interval: None,
+            in_flight_bytes: 0,
+            drains_at: now,
+            wake_at: watch::Sender::new(now),
+        }
+    }
+
+    /// Enables pacing. The receiver must wake the connection at each time that it gets.
+    pub(super) fn subscribe(&self) -> watch::Receiver<Instant> {
+        self.wake_at.subscribe()
+    }
+
+    /// Sets the pace to 5/4 of a window per round trip [RFC 9002, section 7.7].
+    pub(super) fn set_pace(&mut self, now: Instant, window: u64, round_trip: Duration) {
+        if self.has_overflowed {
+            let interval = round_trip.mul_f64(0.8 * self.packet_bytes as f64 / window as f64);
+            self.interval = Some(interval)
+                .filter(|interval| *interval >= INTERVAL_MIN && !self.wake_at.is_closed());
+            self.schedule_wake(now);
+        }
+    }
+
+    pub(super) const fn on_acks(&mut self, in_flight_bytes: u64) {
+        self.in_flight_bytes = in_flight_bytes;
+    }
+
+    pub(super) const fn on_lost(&mut self, bytes: u64) {
+        self.in_flight_bytes = self.in_flight_bytes.saturating_sub(bytes);
+    }
+
+    pub(super) fn on_sent(&mut self, now: Instant, bytes: u64) {
+        self.in_flight_bytes += bytes;
+        if let Some(interval) = self.interval {
+            let packets = bytes as f64 / self.packet_bytes as f64;
+            self.drains_at = self.drains_at.max(now) + interval.mul_f64(packets);
+            self.schedule_wake(now);
+        }
+    }
+
+    fn schedule_wake(&self, now: Instant) {
+        if let Some(interval) = self.interval.filter(|interval| self.credit(now, *interval) == 0) {
+            self.wake_at.send_replace(self.drains_at - interval * (BURST_PACKETS - 1));
+        }
+    }
+
+    /// The packets that may be sent now.
+    fn credit(&self, now: Instant, interval: Duration) -> u64 {
+        let backlog = self.drains_at.saturating_duration_since(now);
+        (interval * BURST_PACKETS).saturating_sub(backlog).div_duration_f64(interval) as u64
+    }
+
+    /// The part of `window` that quinn may use now.
+    pub(super) fn limit(&self, window: u64, now: impl FnOnce() -> Instant) -> u64 {
+        let Some(interval) = self.interval else {
+            return window;
+        };
+        // Quinn sends a packet only if it leaves part of the window unused.
+        window.min(self.in_flight_bytes + self.credit(now(), interval) * self.packet_bytes + 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PACKET_BYTES: u64 = 1_200;
+    const WINDOW: u64 = 40 * PACKET_BYTES;
+    /// With [`WINDOW`], a packet takes 10 ms.
+    const LONG_ROUND_TRIP: Duration = Duration::from_millis(500);
+
+    #[test]
+    fn a_slow_path_sends_a_short_burst_and_is_woken_for_the_next_packet() {
+        let start = Instant::now();
+        let mut pacer = Pacer::new(start, PACKET_BYTES);
+        let wake_at = pacer.subscribe();
+        pacer.has_overflowed = true;
+        pacer.set_pace(start, WINDOW, LONG_ROUND_TRIP);
+        assert_eq!(pacer.limit(WINDOW, || start), 3 * PACKET_BYTES + 1);
+        pacer.on_sent(start, 3 * PACKET_BYTES);
+        assert_eq!(pacer.limit(WINDOW, || start), 3 * PACKET_BYTES + 1);
+        assert_eq!(*wake_at.borrow(), start + Duration::from_millis(10));
+        assert_eq!(pacer.limit(WINDOW, || *wake_at.borrow()), 4 * PACKET_BYTES + 1);
+
+        // A faster pace leaves less credit for the same backlog.
+        pacer.set_pace(start, 2 * WINDOW, LONG_ROUND_TRIP);
+        assert_eq!(pacer.limit(WINDOW, || *wake_at.borrow()), 4 * PACKET_BYTES + 1);
+    }
+
+    #[test]
+    fn other_paths_keep_their_whole_window() {
+        for (has_overflowed, is_woken, round_trip) in [
+            (false, true, LONG_ROUND_TRIP),
+            (true, false, LONG_ROUND_TRIP),
+            (true, true, LONG_ROUND_TRIP / 10),
+        ] {
+            let now = Instant::now();
+            let mut pacer = Pacer::new(now, PACKET_BYTES);
+            let _wake_at = is_woken.then(|| pacer.subscribe());
+            pacer.has_overflowed = has_overflowed;
+            pacer.set_pace(now, WINDOW, round_trip);
+            pacer.on_sent(now, 10 * PACKET_BYTES);
+            assert_eq!(pacer.limit(WINDOW, || now), WINDOW);
+        }
+    }
+}
