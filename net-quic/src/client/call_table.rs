@@ -20,8 +20,6 @@ use tokio::time::Instant;
 
 pub(super) type CallResult = Result<ClientResponse, CallError>;
 
-/// The ID of requests whose response nobody waits for.
-pub(super) const NO_CALL: u64 = 0;
 /// The low bits of an ID hold a serial number, so that a late response does not reach the next call
 /// in the same slot. The high bits hold the slot's index.
 const SERIAL_BITS: u32 = u32::BITS;
@@ -269,6 +267,7 @@ impl CallTable {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::transport::call::NO_CALL;
 
     fn insert(table: &mut CallTable, deadline: Instant) -> u64 {
         table.insert(|id| ClientRequest::Inspect { id }, deadline, None)

@@ -1,13 +1,13 @@
 //! A client's connection to one node, shared by all callers.
 
-use crate::client::call_table::{CallResult, CallTable, NO_CALL, Routing, not_sent};
+use crate::client::call_table::{CallResult, CallTable, Routing, not_sent};
 use crate::client::connector::Connector;
 use crate::client::directory::Directory;
 use crate::client::liveness::{Monitor, Prober, silence_period};
 use crate::client::watcher::Watcher;
 use crate::error::CallError;
 use crate::transport::acknowledged;
-use crate::transport::call::{ClientRequest, ClientResponse, GROUPS_SINCE, TIMING_SINCE};
+use crate::transport::call::{ClientRequest, ClientResponse, GROUPS_SINCE, NO_CALL, TIMING_SINCE};
 use crate::transport::close;
 use crate::transport::config::Limits;
 use crate::transport::deadline;
@@ -268,8 +268,8 @@ impl ClientConnection {
 
     /// Prompts the node to push the leaders of `groups`; except for group 0, it does so only after a
     /// request names the group. This also detects a dead connection, because a restarted process
-    /// resets connections that it does not know. The queries are rate-limited, because each response
-    /// is the node's full status.
+    /// resets connections that it does not know. The queries are rate-limited, because a node of
+    /// release 0.1.4 responds with its full status.
     pub(super) fn query_leaders(&self, groups: &[GroupId], now: Instant) {
         let mut last_queries =
             self.last_leader_queries.lock().unwrap_or_else(PoisonError::into_inner);
@@ -500,13 +500,17 @@ pub(crate) mod tests {
     pub(crate) const CLUSTER: ClusterId = ClusterId(7);
     pub(crate) const GROUP: GroupId = GroupId(7);
 
-    /// Responds more slowly than a client waits before it queries other nodes.
-    struct SlowGateway;
+    /// Responds more slowly than a client waits before it queries other nodes, and counts the queries.
+    struct SlowGateway(Arc<AtomicUsize>);
 
     impl Gateway for SlowGateway {
         async fn call(&self, _: ClientId, _: Sequence, _: Bytes) -> Answer {
             tokio::time::sleep(LEADER_QUERY_INTERVAL / 2).await;
             Answer::Done(Bytes::new())
+        }
+
+        fn leader_missed(&self) {
+            self.0.fetch_add(1, SeqCst);
         }
     }
 
@@ -557,21 +561,22 @@ pub(crate) mod tests {
 
     /// Regression test: every slow call requested the full status of other nodes.
     #[tokio::test]
-    async fn leader_queries_from_slow_calls_are_rate_limited() {
+    async fn slow_calls_cause_few_leader_queries_and_no_status() {
         let ca = ClusterCa::generate(CLUSTER).unwrap();
         let leader = runtime::cluster::<Raft>(1, &Default::default(), &Default::default());
         let leader = leader.unwrap().remove(0);
         let (mut endpoints, mut addresses) = (Vec::new(), BTreeMap::new());
-        let query_count = Arc::new(AtomicUsize::new(0));
+        let [query_count, status_count] = [0, 0].map(|count| Arc::new(AtomicUsize::new(count)));
         for id in 1..=2 {
             let endpoint = bind(id, ca.issue(Role::Node(NodeId(id))).unwrap());
-            let counter = Arc::clone(&query_count);
+            let counter = Arc::clone(&status_count);
             let status_fn = move || {
                 counter.fetch_add(1, SeqCst);
                 String::new()
             };
             endpoint.serve_groups::<SlowGateway>(Box::new(String::new));
-            endpoint.serve_group(GROUP, SlowGateway, status_fn, leader.watch());
+            let gateway = SlowGateway(Arc::clone(&query_count));
+            endpoint.serve_group(GROUP, gateway, status_fn, leader.watch());
             addresses.insert(NodeId(id), endpoint.local_address().unwrap());
             endpoints.push(endpoint);
         }
@@ -586,5 +591,6 @@ pub(crate) mod tests {
         }
         let query_count = query_count.load(SeqCst);
         assert!((1..10).contains(&query_count), "{query_count} times");
+        assert_eq!(status_count.load(SeqCst), 0);
     }
 }

@@ -130,6 +130,8 @@ pub(crate) const TIMING_SINCE: u8 = 8;
 /// No group has this ID. A status request for it returns the status of the host, which lists its
 /// groups, even while group 0 runs. Since release 0.1.2.
 pub(crate) const WHOLE_HOST: GroupId = GroupId(u32::MAX);
+/// The ID of requests whose response nobody waits for. The calls of every release count from 1.
+pub(crate) const NO_CALL: u64 = 0;
 /// The wire tag of [`ClientRequest::Of`].
 const GROUP_REQUEST_TAG: u8 = 7;
 

@@ -1,7 +1,7 @@
 //! Serves clients: concurrent calls on one stream, with responses in any order.
 
 use crate::pki::identity::Role;
-use crate::transport::call::{ClientRequest, ClientResponse, WHOLE_HOST};
+use crate::transport::call::{ClientRequest, ClientResponse, NO_CALL, WHOLE_HOST};
 use crate::transport::call_set::CallSet;
 use crate::transport::frame::FrameReader;
 use crate::transport::group_view::GroupView;
@@ -481,7 +481,8 @@ fn dispatch_request<G: Gateway, R>(
             if role == Role::Client {
                 service.gateway.leader_missed();
             }
-            let text = (service.status_fn)();
+            // Late calls cause leader queries, and a status for each would fill a thin link.
+            let text = if id == NO_CALL { String::new() } else { (service.status_fn)() };
             Dispatch::Completed(ClientResponse::Text { id, text })
         }
         ClientRequest::Manage { id, what: operation } if role == Role::Operator => {
