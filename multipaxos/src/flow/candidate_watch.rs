@@ -120,6 +120,8 @@ pub(crate) struct DuelBackoff {
     attempt_rounds: u8,
     remaining_rounds: u8,
     next_wait_rounds: u8,
+    /// The wait after the last attempt that took several rounds.
+    slow_wait_rounds: u8,
 }
 
 impl DuelBackoff {
@@ -143,8 +145,35 @@ impl DuelBackoff {
         }
         // The rival's pages and accepts take as long as this node's did, and queue behind them.
         let slow_rounds = core::mem::take(&mut self.attempt_rounds).saturating_sub(1);
-        let wait_rounds = self.remaining_rounds.max(slow_rounds.saturating_mul(Self::GROWTH));
-        self.remaining_rounds = wait_rounds.saturating_sub(1);
+        if slow_rounds > 0 {
+            // A driver stretches the rounds of a candidate whose link is busy, but not those of its
+            // rival. A fixed factor could then be too small every time.
+            let wait_min = slow_rounds.saturating_mul(Self::GROWTH);
+            let wait_max = wait_min.saturating_mul(Self::GROWTH);
+            self.slow_wait_rounds =
+                self.slow_wait_rounds.saturating_mul(2).clamp(wait_min, wait_max);
+            self.remaining_rounds = self.remaining_rounds.max(self.slow_wait_rounds);
+        }
+        self.remaining_rounds = self.remaining_rounds.saturating_sub(1);
         self.remaining_rounds > 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression test: two candidates preempted each other for good in `sim --seed 9105608`.
+    #[test]
+    fn each_slow_attempt_waits_longer_until_there_is_a_leader() {
+        let wait_after_attempt = |duel: &mut DuelBackoff| {
+            (0..3).for_each(|_| duel.on_attempt_round());
+            (1..).find(|_| !duel.end_round(false))
+        };
+        let mut duel = DuelBackoff::default();
+        let waits = [(); 4].map(|()| wait_after_attempt(&mut duel));
+        assert_eq!(waits, [8, 16, 32, 32].map(Some));
+        duel.end_round(true);
+        assert_eq!(wait_after_attempt(&mut duel), Some(8));
     }
 }
