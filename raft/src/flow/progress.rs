@@ -76,6 +76,9 @@ pub(crate) struct Progress {
     /// to that round and `matched` has not moved, in-flight appends may be lost.
     stalled_at: Option<(Index, u64)>,
     backoff: Backoff,
+    /// The last entry in flight at the latest retransmission, and the heartbeat round that followed
+    /// it. Only timing depends on this, so the model checker need not tell these states apart.
+    retransmission: IgnoredInEq<Option<(Index, u64)>>,
     /// The latest heartbeat round that the follower has responded to.
     pub(crate) acked_round: u64,
     /// The latest round in which the follower agreed to quiesce.
@@ -115,6 +118,7 @@ impl Progress {
             is_needed: false,
             stalled_at: None,
             backoff: Backoff::new(1),
+            retransmission: IgnoredInEq(None),
             acked_round: 0,
             accepted_quiesce_round: 0,
             resend_entry: None,
@@ -288,6 +292,13 @@ impl Progress {
             self.restart_probe();
         }
         self.snapshot_offer.take_if(|offer| offer.is_abandoned());
+        let is_answered = |(_, round): &mut (Index, u64)| self.acked_round >= *round;
+        if self.retransmission.take_if(is_answered).is_some_and(|(index, _)| index <= self.matched)
+        {
+            // The copy was as fast as a heartbeat, so the append or its acknowledgement was lost.
+            // No rejection shows such a loss.
+            self.backoff = Backoff::new(1);
+        }
         let has_append_in_flight = match self.state {
             ReplicationState::Probe(has_append_in_flight) => has_append_in_flight,
             ReplicationState::Replicate => !self.inflight.is_empty(),
@@ -304,6 +315,7 @@ impl Progress {
             && self.backoff.is_due()
         {
             self.stalled_at = None;
+            *self.retransmission = self.newest_append().map(|(index, _)| (index, next_round));
             return true;
         }
         false

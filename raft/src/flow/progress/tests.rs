@@ -26,7 +26,7 @@ fn run_heartbeat_interval(progress: &mut Progress, bytes: usize, committed_bytes
 #[test]
 fn repeated_losses_do_not_delay_the_retransmission() {
     let (mut progress, mut round) = (straggler(10), 0);
-    let mut rounds_until_resent = || {
+    let mut rounds_until_resent = |is_copy_rejected: bool| {
         let (lost_index, first_round) = (progress.next, round);
         progress.on_append_sent(lost_index.next(), 1);
         while progress.resend_entry.take().is_none() {
@@ -36,11 +36,14 @@ fn repeated_losses_do_not_delay_the_retransmission() {
             }
             progress.acked_round = round;
         }
-        progress.on_rejected(lost_index, lost_index.previous(), true);
+        if is_copy_rejected {
+            progress.on_rejected(lost_index, lost_index.previous(), true);
+        }
         progress.on_append_acked(lost_index.next());
         round - first_round
     };
-    assert_eq!([(); 8].map(|()| rounds_until_resent()), [2; 8]);
+    assert_eq!([true; 8].map(&mut rounds_until_resent), [2; 8]);
+    assert_eq!([false; 8].map(&mut rounds_until_resent), [2; 8]);
 }
 
 #[test]
