@@ -386,7 +386,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                 self.on_snapshot_part(from, manifest, offset, SnapshotPart::decode(&part), effects);
             }
             Message::SnapshotWanted { id, at: offset } => {
-                self.on_part_request(from, id, offset, effects)
+                self.on_part_request(now, from, id, offset, effects)
             }
             // For the machine's own node.
             Message::Own(_) | Message::FromHosted { .. } => {}

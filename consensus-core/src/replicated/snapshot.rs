@@ -7,7 +7,8 @@
 //!
 //! An empty part is an *inquiry*: it asks how many bytes the replica has. It starts a transfer, and
 //! is repeated when no request arrives, because resending data on a slow link would only delay the
-//! next part. Replicas of every release respond to it.
+//! next part. Replicas of every release respond to it. The wait before an inquiry follows the round
+//! trip of the previous part, so a loss costs a few round trips, however short they are.
 
 use super::{
     Message, Timer,
@@ -18,20 +19,18 @@ use super::{
     rope::Rope,
 };
 use crate::{
-    Algorithm, Effects, Epoch, Index, Lsn, NodeId,
+    Algorithm, Effects, Epoch, Index, Lsn, NodeId, Time,
     contract::replicated_log::{Manifest, Request, SnapshotId},
 };
 use alloc::{boxed::Box, vec::Vec};
 use bytes::Bytes;
-use core::{
-    ops::{Range, RangeInclusive},
-    time::Duration,
-};
+use core::{ops::Range, time::Duration};
 
-/// The expected round trip of one part. After this, the leader sends an inquiry and shortens the
-/// parts.
-const PART_TIMEOUT: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(2);
-/// Number of unanswered inquiries that abort a transfer. The receiver keeps the parts that have
+/// The longest wait before an inquiry. A part that takes longer is late.
+const PART_TIMEOUT: Duration = Duration::from_secs(1);
+/// The shortest wait before an inquiry. Below this, a sync or a pause of the receiver causes many.
+const WAIT_MIN: Duration = Duration::from_millis(20);
+/// Number of unanswered inquiries after the longest wait that abort a transfer. The receiver keeps the parts that have
 /// arrived.
 const INQUIRIES_MAX: u8 = 5;
 /// Size of the first part. The size doubles with each timely part, and halves after a late one.
@@ -55,8 +54,13 @@ pub(super) struct OutgoingTransfer {
     last_sent_offset: Option<u64>,
     /// Bytes of the next part.
     part_bytes: usize,
-    /// Inquiries since the newest part.
-    inquiry_count: u8,
+    last_sent_at: Time,
+    /// The wait before the next inquiry. It doubles with each one.
+    wait: Duration,
+    /// Whether an inquiry has followed the newest part.
+    has_inquired: bool,
+    /// How many of those inquiries have followed the longest wait.
+    late_inquiry_count: u8,
 }
 
 /// A partly received snapshot. Lost in a crash.
@@ -155,7 +159,10 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             id,
             last_sent_offset: None,
             part_bytes: FIRST_PART_BYTES.min(self.config.snapshot_part_bytes),
-            inquiry_count: 0,
+            last_sent_at: Time::ZERO,
+            wait: PART_TIMEOUT,
+            has_inquired: true,
+            late_inquiry_count: 1,
         };
         self.outgoing_transfers.insert(to, transfer);
         self.send_part(to, id, 0..0, effects);
@@ -178,18 +185,18 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         let message = Message::Snapshot {
             manifest: snapshot.manifest.clone(),
             at: byte_range.start as u64,
-            part: snapshot.state.slice(byte_range.clone()),
+            part: snapshot.state.slice(byte_range),
         };
         effects.send(to, message);
-        effects.set_timer(Timer::Snapshot(to), PART_TIMEOUT);
-        if let Some(transfer) = self.outgoing_transfers.get_mut(&to) {
-            transfer.inquiry_count += u8::from(byte_range.is_empty());
+        if let Some(transfer) = self.outgoing_transfers.get(&to) {
+            effects.set_timer(Timer::Snapshot(to), transfer.wait..=2 * transfer.wait);
         }
     }
 
     /// Handles a replica's request for the bytes from `offset`.
     pub(super) fn on_part_request(
         &mut self,
+        now: Time,
         to: NodeId,
         id: SnapshotId,
         offset: u64,
@@ -200,14 +207,20 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         let Some(transfer) = transfer.filter(|transfer| transfer.id == id) else {
             return;
         };
-        if transfer.inquiry_count == 0 {
-            // A late response to an inquiry. The next part is already in flight.
-            if transfer.last_sent_offset >= Some(offset) {
-                return;
+        if transfer.last_sent_offset.is_some_and(|last_sent_offset| last_sent_offset < offset) {
+            // The next part may take twice as long. The margin also lets the responses to earlier
+            // inquiries arrive first, which would otherwise be taken for a loss.
+            transfer.wait = (4 * now.since(transfer.last_sent_at)).clamp(WAIT_MIN, PART_TIMEOUT);
+            if transfer.late_inquiry_count == 0 {
+                transfer.part_bytes =
+                    (2 * transfer.part_bytes).min(self.config.snapshot_part_bytes);
             }
-            transfer.part_bytes = (2 * transfer.part_bytes).min(self.config.snapshot_part_bytes);
+        } else if !transfer.has_inquired {
+            // A late response to an inquiry. The next part is already in flight.
+            return;
         }
-        (transfer.last_sent_offset, transfer.inquiry_count) = (Some(offset), 0);
+        (transfer.last_sent_offset, transfer.last_sent_at) = (Some(offset), now);
+        (transfer.has_inquired, transfer.late_inquiry_count) = (false, 0);
         let part_bytes = transfer.part_bytes;
         if offset > 0 {
             // Without progress reports, the group would abandon the transfer.
@@ -235,10 +248,13 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
         let id = transfer.id;
         // Only a leader retries. Otherwise this snapshot could displace one that the next leader is
         // sending.
-        if self.leader == Some(self.config.node) && transfer.inquiry_count < INQUIRIES_MAX {
-            if transfer.inquiry_count == 0 {
+        if self.leader == Some(self.config.node) && transfer.late_inquiry_count < INQUIRIES_MAX {
+            let is_late = transfer.wait == PART_TIMEOUT;
+            if is_late && transfer.late_inquiry_count == 0 {
                 transfer.part_bytes = (transfer.part_bytes / 2).max(min_part_bytes);
             }
+            transfer.late_inquiry_count += u8::from(is_late);
+            (transfer.wait, transfer.has_inquired) = ((2 * transfer.wait).min(PART_TIMEOUT), true);
             return self.send_part(peer, id, 0..0, effects);
         }
         self.outgoing_transfers.remove(&peer);

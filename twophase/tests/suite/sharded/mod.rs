@@ -279,13 +279,14 @@ mod planted {
 /// More transactions are in doubt than `reclaim_every` allows for records. Rewriting their records
 /// must not trigger the next rewrite, or the shards' logs carry nothing else.
 ///
-/// With some other numbers of operations, this seed meets the known failure in
-/// `docs/internals/simulator.md`: a slow and lossy machine keeps leading its shards.
+/// In some of these runs, a majority needs snapshots of many parts from a leader with a lossy link.
 #[test]
 fn many_live_records_do_not_keep_a_shard_busy_with_reclaiming() {
     let adjust_options = |options: &mut ShardOptions| options.shards = 4;
-    let workload = Box::new(ListAppend::default());
-    let outcome =
-        run_with::<Shards>(3_002_055, &Settings::default(), &adjust_options, Some(workload));
-    assert_eq!(outcome.violation, None);
+    for operations in [Settings::default().operations, 220, 270] {
+        let settings = Settings { operations, ..Settings::default() };
+        let workload = Box::new(ListAppend::default());
+        let outcome = run_with::<Shards>(3_002_055, &settings, &adjust_options, Some(workload));
+        assert_eq!(outcome.violation, None, "{operations} operations");
+    }
 }
