@@ -86,3 +86,11 @@ fn groups_that_share_a_full_link_keep_their_leaders() {
     let outcome = simulate_under_pressure::<MultiPaxos>(91_000_005, &settings, Some(4), &|_| {});
     assert_eq!(outcome.expect("it has opted in").violation, None);
 }
+
+/// Regression: a candidate with a busy link and its rival preempted each other for good.
+#[test]
+fn a_duel_of_candidates_with_unequal_links_ends() {
+    for run in [one_group::<MultiPaxos>, simulate_nodes::<MultiPaxos>] {
+        assert_eq!(run(9_105_608, &Settings::default()).violation, None);
+    }
+}
