@@ -1,6 +1,6 @@
 //! Options of a cluster that hosts a protocol on a group, and the configuration of each machine.
 
-use super::{HOSTED, Hosting, host::HostConfig};
+use super::{EventOrder, HOSTED, Hosting, host::HostConfig};
 use crate::{Algorithm, Members, NodeId, Protocol};
 use alloc::{
     format,
@@ -173,7 +173,7 @@ impl<H: Hosting> Config<H> {
             compact_every: self.compact_every,
             snapshot_part_bytes: self.snapshot_part_bytes,
             skips_leadership_proof: self.skips_leadership_proof,
-            is_confirmation: |_| false,
+            event_order: |_| EventOrder::Strict,
         }
     }
 }

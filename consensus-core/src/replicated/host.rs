@@ -4,7 +4,7 @@
 //! ([`Replicated`](super::Replicated)) or replicas of other groups ([`sharded`](crate::sharded)).
 
 use super::{
-    Message, Record, Timer,
+    EventOrder, Message, Record, Timer,
     compaction::SnapshotPoint,
     inner::{FnMapping, NestedProtocol},
     log::Log,
@@ -44,8 +44,7 @@ pub(crate) struct HostConfig<G: Protocol, P: Protocol> {
     pub(crate) compact_every: usize,
     pub(crate) snapshot_part_bytes: usize,
     pub(crate) skips_leadership_proof: bool,
-    /// Whether an event of the hosted node only confirms leadership, so that later ones may overtake it.
-    pub(crate) is_confirmation: fn(&P::Event) -> bool,
+    pub(crate) event_order: fn(&P::Event) -> EventOrder,
 }
 
 impl<G: Algorithm, P: Algorithm> Clone for HostConfig<G, P> {

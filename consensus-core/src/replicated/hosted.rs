@@ -40,6 +40,19 @@ pub(super) enum GroupRequest {
     ProveLeadership(Token),
 }
 
+/// How an event of the hosted node is ordered against the others. A held event waits for a round
+/// trip, not for a disk, so the strict order of the [`Gate`] would add one to every transaction
+/// under load.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum EventOrder {
+    /// It follows all earlier events, apart from confirmations.
+    Strict,
+    /// It only confirms leadership, so later events may overtake it.
+    Confirmation,
+    /// It begins new work and depends on no record, so it overtakes all events but those of recovery.
+    NewWork,
+}
+
 #[derive(Clone)]
 pub(super) struct HostedNode<P: Protocol> {
     pub(super) incarnation: Boot,
@@ -66,10 +79,11 @@ pub(super) struct HostedNode<P: Protocol> {
     /// The part of that record's encoding that follows the state, until the record is queued.
     checkpoint_tail: Bytes,
     pending_lsns: VecDeque<(Lsn, DurabilityCondition)>,
-    /// Selects the events that only confirm leadership. They wait outside the gate, which would make
-    /// the early events of later transactions wait for the same round trip.
-    is_confirmation: fn(&P::Event) -> bool,
-    /// Those events, each with the LSN that must be durable first.
+    event_order: fn(&P::Event) -> EventOrder,
+    /// The LSN that releases the events of the first batch, which rebuild the resource. `None` until
+    /// that batch has ended.
+    recovery_lsn: Option<Lsn>,
+    /// The confirmations, which wait outside the gate, each with the LSN that must be durable first.
     confirmations: VecDeque<(Lsn, P::Event)>,
     /// The number of messages held at the end of the last batch.
     held_message_count: usize,
@@ -123,7 +137,7 @@ impl<P: Algorithm> HostedNode<P> {
         epoch: Epoch,
         last_lsn: Lsn,
         part_bytes: usize,
-        is_confirmation: fn(&P::Event) -> bool,
+        event_order: fn(&P::Event) -> EventOrder,
     ) -> Self {
         Self {
             incarnation,
@@ -140,7 +154,8 @@ impl<P: Algorithm> HostedNode<P> {
             checkpoint_lsn: None,
             checkpoint_tail: Bytes::new(),
             pending_lsns: VecDeque::new(),
-            is_confirmation,
+            event_order,
+            recovery_lsn: None,
             confirmations: VecDeque::new(),
             held_message_count: 0,
             forced_lsn: last_lsn,
@@ -239,6 +254,7 @@ impl<P: Algorithm> HostedNode<P> {
         let mut requests = Vec::new();
         self.protocol.flush(now, &mut self.effects);
         self.end_checkpoint();
+        self.release_new_work(effects);
         let first_lsn = self.effects.last_lsn.0 + 1 - self.effects.records.len() as u64;
         let records = self.effects.records.drain(..).zip(first_lsn..);
         self.unproposed_records.extend(records.map(|(record, lsn)| (Lsn(lsn), record)));
@@ -264,6 +280,7 @@ impl<P: Algorithm> HostedNode<P> {
             }
         }
         self.forced_lsn = self.effects.forced_lsn;
+        self.recovery_lsn.get_or_insert(self.forced_lsn);
         let mut outlet =
             HostedOutlet::<G, P> { incarnation: self.incarnation, effects, release_before: None };
         self.gate.admit(&mut self.effects, &mut outlet);
@@ -272,11 +289,27 @@ impl<P: Algorithm> HostedNode<P> {
         requests
     }
 
+    /// Delivers this batch's [`EventOrder::NewWork`] events ahead of the held ones. To the resource,
+    /// that looks as if the outcomes of earlier transactions had arrived later.
+    fn release_new_work<G: LogAlgorithm>(&mut self, effects: &mut Effects<Host<G, P>>) {
+        if self.recovery_lsn.is_none_or(|recovery_lsn| self.gate.durable() < recovery_lsn) {
+            return;
+        }
+        let Effects { events, held_event_count, early_event_count, .. } = &mut self.effects;
+        let is_new_work = |event: &P::Event| (self.event_order)(event) == EventOrder::NewWork;
+        let early_events = events.iter().skip(*held_event_count).take(*early_event_count);
+        *early_event_count = early_events.filter(|event| !is_new_work(event)).count();
+        for event in events.extract_if(*held_event_count.., |event| is_new_work(event)) {
+            effects.emit_early((self.incarnation, event), Early::QuorumHolds);
+        }
+    }
+
     fn set_confirmations_aside(&mut self) {
         let Effects { events, held_event_count, early_event_count, forced_lsn, .. } =
             &mut self.effects;
         let new_events = *held_event_count + *early_event_count..;
-        let confirmations = events.extract_if(new_events, |event| (self.is_confirmation)(event));
+        let confirmations = events
+            .extract_if(new_events, |event| (self.event_order)(event) == EventOrder::Confirmation);
         self.confirmations.extend(confirmations.map(|event| (*forced_lsn, event)));
     }
 

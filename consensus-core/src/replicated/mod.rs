@@ -86,6 +86,7 @@ use crate::{
     Algorithm, Boot, Members, NodeId, Protocol, contract::replicated_log, service::Service,
 };
 use core::fmt;
+pub(crate) use hosted::EventOrder;
 
 /// The hosted node's ID in the outer protocol. No machine has this ID.
 pub const HOSTED: NodeId = NodeId(u16::MAX);

@@ -296,7 +296,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
                     epoch,
                     last_lsn,
                     part_bytes,
-                    self.config.is_confirmation,
+                    self.config.event_order,
                 );
                 hosted.handle(now, Input::Start);
                 self.role = Role::Hosting(Box::new(hosted));

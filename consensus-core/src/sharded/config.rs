@@ -7,7 +7,8 @@ use super::{
 };
 use crate::{
     Members, NodeId, Protocol, Timeouts,
-    replicated::{LogAlgorithm, host::HostConfig},
+    contract::atomic_commit::Event,
+    replicated::{EventOrder, LogAlgorithm, host::HostConfig},
     sorted::SortedMap,
 };
 use alloc::{format, string::String, vec::Vec};
@@ -143,8 +144,10 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Config<G, C> {
                     compact_every: options.compact_every,
                     snapshot_part_bytes: options.snapshot_part,
                     skips_leadership_proof: options.skips_leadership_proof(),
-                    is_confirmation: |event| {
-                        matches!(event, crate::contract::atomic_commit::Event::InDoubt { .. })
+                    event_order: |event| match event {
+                        Event::InDoubt { .. } => EventOrder::Confirmation,
+                        Event::Started { .. } | Event::Prepare { .. } => EventOrder::NewWork,
+                        _ => EventOrder::Strict,
                     },
                 };
                 local_replica_configs.insert(shard, host_config);

@@ -198,7 +198,8 @@ pub enum Event {
         /// Its members.
         group: Box<Group>,
     },
-    /// An event of a shard's node.
+    /// An event of a shard's node. Once the resource is restored, `Started` and `Prepare` overtake
+    /// the events that wait for the shard's log, such as the outcomes of earlier transactions.
     Node {
         /// The shard.
         shard: NodeId,

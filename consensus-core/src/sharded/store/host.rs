@@ -1,6 +1,7 @@
 //! A shard that this machine hosts: its keys, and the transactions that it coordinates.
 
 mod calls;
+mod prepare;
 
 use super::{
     Item, Limits, Step, Store,
@@ -12,7 +13,7 @@ use super::{
 use crate::{
     Boot, ClientId, Field as _, NodeId, Sequence, Time, Token,
     bank::accounts::{Resource as _, Votes},
-    contract::atomic_commit::{self, AbortReason, Event, Kept, Outcome, Transaction, Vote},
+    contract::atomic_commit::{self, AbortReason, Event, Kept, Outcome, Transaction},
     kv,
     service::Group,
     sharded::Request,
@@ -23,6 +24,7 @@ use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 use bytes::Bytes;
 use calls::{RequestDeduplicator, deduplication_key};
 use core::{mem, time::Duration};
+use prepare::ContendedWork;
 
 /// A checkpoint is encoded in steps of this size, each of which takes about a millisecond.
 const CHECKPOINT_STEP_BYTES: usize = 1 << 20;
@@ -84,6 +86,7 @@ pub(super) struct HostedShard {
     shard_count: u16,
     pub(super) incarnation: Boot,
     store: Store,
+    contended: ContendedWork,
     read_bytes_max: usize,
     /// Transactions that wait for recovery to finish. `None` once it has.
     awaiting_recovery: Option<Vec<(Requester, ShardRequest)>>,
@@ -122,6 +125,7 @@ impl HostedShard {
             shard_count,
             incarnation,
             store: Store::new(limits),
+            contended: ContendedWork::default(),
             read_bytes_max: limits.read_bytes_max,
             awaiting_recovery: Some(Vec::new()),
             reads: BTreeMap::new(),
@@ -273,17 +277,6 @@ impl HostedShard {
                 false
             }
         }
-    }
-
-    fn prepare(&mut self, transaction: Transaction, work: Bytes) {
-        let reason = match decode::<Work>(work) {
-            Ok(work) if work.steps.iter().all(|step| self.owns(step.key())) => {
-                return self.store.prepare_work(transaction, work, &mut self.votes);
-            }
-            Ok(_) => refusal::WRONG_SHARD,
-            Err(_) => refusal::MALFORMED,
-        };
-        self.votes.push((transaction, Vote::No { reason: Bytes::from_static(reason) }));
     }
 
     fn begin_read(
@@ -503,6 +496,7 @@ impl HostedShard {
         {
             self.checkpoint(self.now, requests);
         }
+        self.prepare_contended(None);
         self.submit_votes(requests);
     }
 
@@ -515,7 +509,7 @@ impl HostedShard {
                 }
             }
             Event::Prepare { transaction, work } => {
-                self.prepare(transaction, work);
+                self.prepare(transaction, work, requests);
                 self.submit_votes(requests);
             }
             Event::Restore { state } => self.store.restore(state),
@@ -530,6 +524,7 @@ impl HostedShard {
                 self.on_committed(transaction, requests);
             }
             Event::Abort { transaction } => {
+                self.contended.abort(transaction);
                 self.store.abort(transaction, &mut self.votes);
                 self.report_applied(transaction, requests);
             }
@@ -584,6 +579,8 @@ impl HostedShard {
     /// Serves the request that waited for `token`. This machine is confirmed to have led when it
     /// made that request, and has seen all earlier commits.
     fn on_leadership_confirmed(&mut self, token: Token, requests: &mut Vec<Request>) {
+        self.prepare_contended(Some(token));
+        self.submit_votes(requests);
         if let Some(read) = self.reads.remove(&token) {
             let reply = self.read_reply(&read);
             return self.reply(read.requester, &reply, requests);

@@ -496,6 +496,11 @@ impl Store {
         self.verdicts = verdicts;
     }
 
+    /// Whether another transaction holds the whole shard, or a lock that `work` needs.
+    pub(super) fn is_contended(&self, work: &Work) -> bool {
+        self.cuts.is_holding() || work.lock_keys().iter().any(|key| self.locks.is_held(*key))
+    }
+
     /// Like [`Resource::prepare`], for work that is already decoded.
     pub(super) fn prepare_work(&mut self, transaction: Transaction, work: Work, votes: &mut Votes) {
         // Waiting here could deadlock: on another shard, the cut may be waiting for this
