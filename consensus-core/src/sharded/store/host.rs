@@ -549,6 +549,8 @@ impl HostedShard {
                 }
             }
             Event::Rejected { token, reason } => {
+                self.prepare_contended(Some(token));
+                self.submit_votes(requests);
                 let reply = match reason {
                     atomic_commit::Reason::BadParticipants => {
                         Reply::Refused { reason: Bytes::from_static(refusal::MALFORMED) }
@@ -579,8 +581,6 @@ impl HostedShard {
     /// Serves the request that waited for `token`. This machine is confirmed to have led when it
     /// made that request, and has seen all earlier commits.
     fn on_leadership_confirmed(&mut self, token: Token, requests: &mut Vec<Request>) {
-        self.prepare_contended(Some(token));
-        self.submit_votes(requests);
         if let Some(read) = self.reads.remove(&token) {
             let reply = self.read_reply(&read);
             return self.reply(read.requester, &reply, requests);

@@ -3,13 +3,13 @@
 //! A `Prepare` overtakes the outcomes that still wait for the shard's log, so a lock that it finds
 //! taken may already be as good as free. The lock policy would then abort the transaction for
 //! nothing, typically the next one of the same client. Such work therefore waits for its locks, but
-//! at most for a confirmation, which follows all those outcomes. The confirmation depends on no lock,
+//! at most for a *marker*: an event that follows all those outcomes. The marker depends on no lock,
 //! so this wait cannot deadlock.
 
 use super::{HostedShard, Work, decode, refusal};
 use crate::{
-    Time, Token,
-    contract::atomic_commit::{Transaction, Vote},
+    Token,
+    contract::atomic_commit::{self, Transaction, Vote},
     sharded::Request,
 };
 use alloc::{
@@ -22,10 +22,8 @@ use bytes::Bytes;
 #[derive(Debug, Default)]
 pub(super) struct ContendedWork {
     work: BTreeMap<Transaction, Work>,
-    /// In order of arrival, each with the confirmation that it waits for.
+    /// In order of arrival, each with the marker that it waits for.
     queue: VecDeque<(Token, Transaction)>,
-    /// When the newest confirmation was requested. The work of one batch shares it.
-    requested_at: Time,
 }
 
 impl ContendedWork {
@@ -55,21 +53,20 @@ impl HostedShard {
     }
 
     fn postpone(&mut self, transaction: Transaction, work: Work, requests: &mut Vec<Request>) {
-        let token = match self.contended.queue.back() {
-            Some((token, _)) if self.contended.requested_at == self.now => *token,
-            _ => self.confirm_leadership(requests),
-        };
-        self.contended.requested_at = self.now;
+        // The marker is the rejection of an empty transaction. Unlike a confirmation of leadership, it
+        // costs no messages, and arrives at once if no outcome is pending.
+        let token = self.next_token();
+        self.request(atomic_commit::Request::Begin { token, work: Vec::new() }, requests);
         self.contended.queue.push_back((token, transaction));
         self.contended.work.insert(transaction, work);
     }
 
     /// Prepares the waiting work in order of arrival, as long as its locks are free or it has waited
-    /// for `confirmation`.
-    pub(super) fn prepare_contended(&mut self, confirmation: Option<Token>) {
+    /// for `marker`.
+    pub(super) fn prepare_contended(&mut self, marker: Option<Token>) {
         let ContendedWork { work, queue, .. } = &mut self.contended;
         while let Some((_, transaction)) = queue.pop_front_if(|(token, transaction)| {
-            Some(*token) == confirmation
+            Some(*token) == marker
                 || work.get(transaction).is_none_or(|work| !self.store.is_contended(work))
         }) {
             if let Some(work) = work.remove(&transaction) {
