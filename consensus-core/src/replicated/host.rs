@@ -224,6 +224,10 @@ impl<G: LogAlgorithm, P: Algorithm> Protocol for Host<G, P> {
         self.group.protocol.may_rest(idle_heartbeats);
     }
 
+    fn set_first_leader(&mut self, node: NodeId) {
+        self.group.protocol.set_first_leader(node);
+    }
+
     fn status(&self) {}
 }
 

@@ -13,6 +13,12 @@ pub(super) struct Placement {
     replicas_by_shard: SortedMap<NodeId, Members>,
 }
 
+/// Round robin: the replicas of shard n are on consecutive machines, starting at the n-th and
+/// wrapping around.
+fn first_machine_index(shard: NodeId, machine_count: usize) -> usize {
+    usize::from(shard.0 - 1) % machine_count
+}
+
 impl Placement {
     /// Computes the placement on machine `node`. A readmitted machine is missing from its own
     /// `members`, but keeps its position in the placement.
@@ -35,9 +41,7 @@ impl Placement {
             Members::new((1..=shard_count).map(NodeId)).map_err(|e| format!("shards: {e}"))?;
         let mut replicas_by_shard = SortedMap::new();
         for shard in shards.iter() {
-            // Round robin: the replicas of shard n are on `replica_count` consecutive machines, starting at
-            // the n-th and wrapping around.
-            let first_machine_index = usize::from(shard.0 - 1) % machine_count;
+            let first_machine_index = first_machine_index(shard, machine_count);
             let shard_members = machines.iter().chain(machines.iter());
             let shard_members =
                 Members::new(shard_members.skip(first_machine_index).take(replica_count));
@@ -54,6 +58,11 @@ impl Placement {
     /// The machines with a replica of `shard`.
     pub(super) fn machines_of(&self, shard: NodeId) -> impl Iterator<Item = NodeId> {
         self.replicas_by_shard.get(&shard).into_iter().flat_map(Members::iter)
+    }
+
+    /// The machine at which the replicas of `shard` start.
+    pub(super) fn first_machine_of(&self, shard: NodeId) -> Option<NodeId> {
+        self.machines.iter().nth(first_machine_index(shard, self.machines.count()))
     }
 
     /// The shards with a replica on `machine`.

@@ -31,6 +31,17 @@ fn measure_idle(configure_machine: Option<fn(&mut Shards)>) -> Idle {
 }
 
 #[test]
+fn the_machines_of_a_new_cluster_lead_one_shard_each() {
+    for seed in 0..10 {
+        let (options, settle_time) = (ShardOptions::default(), Duration::from_secs(2));
+        let may_rest: fn(&mut Shards) = |machine| machine.may_rest(3);
+        let cluster = Cluster::with_quiescence_setup(seed, options, settle_time, Some(may_rest));
+        let hosts: Vec<_> = cluster.hosts().into_values().map(|(host, _)| host).collect();
+        assert_eq!(hosts, [0, 1, 2], "seed {seed}");
+    }
+}
+
+#[test]
 fn idle_shards_cost_next_to_nothing() {
     let (awake_activity, quiescent_activity) =
         (measure_idle(None), measure_idle(Some(|machine| machine.may_rest(10))));
