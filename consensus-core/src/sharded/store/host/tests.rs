@@ -1,7 +1,7 @@
 //! A hosted shard's handling of resent requests.
 
 use super::{calls::TRACKED_CALLS_MAX, *};
-use crate::Wire as _;
+use crate::{Wire as _, contract::atomic_commit::Vote};
 
 fn submit(hosted_shard: &mut HostedShard, call_number: u64, request_id: u64) -> Vec<Request> {
     submit_from(hosted_shard, NodeId(1), ClientId(call_number.into()), call_number, request_id)
