@@ -94,3 +94,9 @@ fn a_duel_of_candidates_with_unequal_links_ends() {
         assert_eq!(run(9_105_608, &Settings::default()).violation, None);
     }
 }
+
+/// Regression: relayed probes overtook the direct ones, and one neighbor got the work of two distant machines.
+#[test]
+fn work_that_delays_a_probe_is_not_relayed() {
+    assert_eq!(one_group::<OverRaft>(9_205_585, &Settings::default()).violation, None);
+}

@@ -18,6 +18,9 @@ use core::time::Duration;
 /// Messages that are closer together than this count as one attempt to reach a peer.
 const ATTEMPT_GAP: Duration = Duration::from_millis(90);
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// A longer message, which takes more than one packet, may itself be what delays the direct probe.
+/// It is not repeated through the relay; its sender's next reminder is.
+const REPEATED_BYTES_MAX: usize = 1 << 10;
 
 /// A message between the machines `from` and `to`, which a third machine may forward.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -172,6 +175,7 @@ impl Router {
                 if let Some(message) = stranded_message
                     && relay.is_some()
                     && relay != link.relay
+                    && message.len() <= REPEATED_BYTES_MAX
                 {
                     let payload = Envelope::Payload { from: to, to: from, message };
                     // Unlike other envelopes, this one may depend on a record that is not durable yet.
