@@ -28,7 +28,7 @@ use core::{ops::Range, time::Duration};
 
 /// The longest wait before an inquiry. A part that takes longer is late.
 const PART_TIMEOUT: Duration = Duration::from_secs(1);
-/// The shortest wait before an inquiry. Below this, a sync or a pause of the receiver causes many.
+/// The shortest wait before an inquiry. With less, every sync or pause would cause several.
 const WAIT_MIN: Duration = Duration::from_millis(20);
 /// Number of unanswered inquiries after the longest wait that abort a transfer. The receiver keeps the parts that have
 /// arrived.
@@ -162,6 +162,7 @@ impl<G: LogAlgorithm, P: Algorithm> Host<G, P> {
             last_sent_at: Time::ZERO,
             wait: PART_TIMEOUT,
             has_inquired: true,
+            // The opening inquiry counts towards `INQUIRIES_MAX`.
             late_inquiry_count: 1,
         };
         self.outgoing_transfers.insert(to, transfer);

@@ -250,8 +250,8 @@ impl<G: LogAlgorithm, C: CommitAlgorithm> Protocol for Sharded<G, C> {
     fn may_rest(&mut self, idle_heartbeats: u8) {
         for (shard, host) in self.shards.iter_mut() {
             host.protocol.may_rest(idle_heartbeats);
-            // Such a driver also reports the start of a peer. Left to random timeouts, one machine
-            // could lead all shards, and latency would differ by a round trip from start to start.
+            // `set_first_leader` needs reports of starting peers, which only a caller of `may_rest`
+            // promises. Left to random timeouts, one machine could lead all shards.
             if let Some(first_machine) = self.config.placement.first_machine_of(*shard) {
                 host.protocol.set_first_leader(first_machine);
             }
