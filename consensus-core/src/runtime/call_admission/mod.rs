@@ -21,11 +21,14 @@ use alloc::{
     collections::{BTreeMap, VecDeque},
     vec::Vec,
 };
-use core::time::Duration;
+use core::{mem, time::Duration};
 use window::{Charge, Window};
 
 /// The waiting calls are searched for late ones at most this often.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
+/// A turn admits one call for this many open ones, and at least one. The responses of a turn then
+/// share a packet. With single calls, many connections would cost a packet for nearly every call.
+const OPEN_CALLS_PER_TURN_CALL: usize = 32;
 
 /// What to do with a new call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,6 +54,8 @@ pub(super) struct CallAdmission {
     queues: BTreeMap<u64, VecDeque<HeldCall>>,
     /// The keys of `queues`, in the order of their turns.
     turns: VecDeque<u64>,
+    /// The number of calls admitted in the current turn.
+    turn_call_count: usize,
     held_count: usize,
     held_bytes: usize,
     /// No waiting call has an earlier deadline.
@@ -73,6 +78,7 @@ impl CallAdmission {
             charges: Vec::new(),
             queues: BTreeMap::new(),
             turns: VecDeque::new(),
+            turn_call_count: 0,
             held_count: 0,
             held_bytes: 0,
             earliest_deadline: Time::ZERO,
@@ -185,8 +191,12 @@ impl CallAdmission {
         let HeldCall { call, arrived_at, deadline } =
             if is_too_long { queue.pop_back()? } else { queue.pop_front()? };
         self.window.note_timeout(deadline.since(arrived_at));
+        let turn_call_count = mem::take(&mut self.turn_call_count) + 1;
         if queue.is_empty() {
             self.queues.remove(&source);
+        } else if turn_call_count < self.window.open_count() / OPEN_CALLS_PER_TURN_CALL {
+            self.turn_call_count = turn_call_count;
+            self.turns.push_front(source);
         } else {
             self.turns.push_back(source);
         }

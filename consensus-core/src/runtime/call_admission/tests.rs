@@ -22,7 +22,7 @@ struct Path {
     batch_interval: Duration,
     /// For how long in every three seconds nothing completes, as when a slow disk creates a file.
     stall: Duration,
-    /// Until then, the path is instant.
+    /// Until then, the path has nothing but `earlier_delay`.
     slow_from: Time,
     /// The part of `delay` that the node knows from its transport.
     round_trip: Duration,
@@ -30,6 +30,9 @@ struct Path {
     has_unequal_calls: bool,
     /// For this long, the transport's slow start adds up to the delay again.
     slow_start: Duration,
+    earlier_delay: Duration,
+    /// The share of the calls that meet a lock however few are open, as on a hot key.
+    hot_percent: usize,
 }
 
 const INSTANT: Path = Path {
@@ -41,6 +44,8 @@ const INSTANT: Path = Path {
     round_trip: Duration::ZERO,
     has_unequal_calls: false,
     slow_start: Duration::ZERO,
+    earlier_delay: Duration::ZERO,
+    hot_percent: 0,
 };
 
 /// Callers in a closed loop.
@@ -119,7 +124,8 @@ fn simulate(
             groups[caller % group_count].on_ended(now, CallId(caller as u64), true);
             idle_callers.push(caller);
             let conflict_count = locks_met / key_count;
-            locks_met += completions.len().min(key_count);
+            let hot_keys = key_count / 100 * sources[source_of[caller]].path.hot_percent;
+            locks_met += (completions.len() + hot_keys).min(key_count);
             if locks_met / key_count > conflict_count {
                 continue;
             }
@@ -132,8 +138,11 @@ fn simulate(
         }
         let mut start = |admission: &mut CallAdmission, id: CallId| {
             let path = sources[source_of[id.0 as usize]].path;
-            let Path { work, delay, batch_interval, stall, .. } =
-                if now < path.slow_from { INSTANT } else { path };
+            let Path { work, delay, batch_interval, stall, .. } = if now < path.slow_from {
+                Path { delay: path.earlier_delay, ..INSTANT }
+            } else {
+                path
+            };
             admission.on_admitted(now, id, body_bytes);
             busy_until = busy_until.max(now) + work;
             let done_at = if work.is_zero() { now } else { busy_until };
@@ -239,6 +248,25 @@ fn conflicts_do_not_multiply_the_load() {
     assert!(outcome.in_time >= 80_000, "{outcome:?}");
 }
 
+/// A node that is short of CPU time measures its own queues as a long round trip.
+#[test]
+fn an_inflated_round_trip_does_not_multiply_the_conflicts() {
+    let path = Path { work: Duration::from_micros(50), delay: MS, round_trip: 150 * MS, ..INSTANT };
+    let path = Path { slow_from: Time::ZERO + SECOND, earlier_delay: 30 * MS, ..path };
+    let source = Source { callers: 12_000, timeout: SECOND, path };
+    let outcome = run_groups(1, 12, &[source], 256, 10_000)[0];
+    assert!(outcome.in_time >= 150_000, "{outcome:?}");
+}
+
+#[test]
+fn a_hot_key_does_not_throttle_a_link_that_has_become_longer() {
+    let (slow_from, earlier_delay) = (Time::ZERO + 11 * SECOND, 30 * MS);
+    let path = Path { delay: 200 * MS, slow_from, earlier_delay, hot_percent: 20, ..INSTANT };
+    let source = Source { callers: 1_000, timeout: 3 * SECOND, path };
+    let outcome = run_groups(1, 24, &[source], 256, 1_000_000)[0];
+    assert!(outcome.in_time >= 36_000, "{outcome:?}");
+}
+
 #[test]
 fn conflicts_do_not_throttle_a_long_link() {
     let path = Path { delay: 200 * MS, ..INSTANT };
@@ -290,6 +318,21 @@ fn only_a_queue_that_is_far_too_long_serves_its_newest_call() {
             admission.hold(now, queued_call(CallId(id), 0, Bytes::new()), now + SECOND);
         }
         assert_eq!(admission.next_call(now).map(|next| next.call.id), Some(CallId(first_id)));
+    }
+}
+
+#[test]
+fn a_source_gets_longer_turns_in_a_wide_window() {
+    for (open_count, expected_ids) in [(1, [0, 10, 1, 11, 2, 12]), (96, [0, 1, 2, 10, 11, 12])] {
+        let mut admission = CallAdmission::new(BusyWindows::default());
+        admission.on_batch_started(Time::ZERO, 400 * MS, Duration::ZERO);
+        (0..open_count).for_each(|id| admission.on_admitted(Time::ZERO, CallId(100 + id), 0));
+        for id in 0..20 {
+            let call = queued_call(CallId(id), id as usize / 10, Bytes::new());
+            admission.hold(Time::ZERO, call, Time::ZERO + 10 * SECOND);
+        }
+        let ids = [(); 6].map(|()| admission.next_call(Time::ZERO).map(|next| next.call.id.0));
+        assert_eq!(ids, expected_ids.map(Some));
     }
 }
 

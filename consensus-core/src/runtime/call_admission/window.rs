@@ -79,6 +79,8 @@ struct Drain {
     /// If all calls are prompt until then, the cause of the cut has passed.
     ends_at: Time,
     previous_limit: u64,
+    /// Whether a round has had only prompt calls since. The window then grows again by itself.
+    had_prompt_round: bool,
 }
 
 #[derive(Debug)]
@@ -194,6 +196,10 @@ impl Window {
 
     pub(super) const fn is_empty(&self) -> bool {
         self.open_count == 0
+    }
+
+    pub(super) const fn open_count(&self) -> usize {
+        self.open_count
     }
 
     pub(super) const fn open_cost(&self) -> u64 {
@@ -494,14 +500,19 @@ impl Window {
         let allowance = if self.has_conflicts { PROMPT_LATENCY } else { LATENCY_ALLOWED_MIN };
         if round.slow_count == 0 {
             self.latency = Duration::ZERO;
-            self.drain.take_if(|drain| drain.ends_at <= now);
+            let drain = self.drain.filter(|drain| now < drain.ends_at);
+            self.drain = drain.map(|drain| Drain { had_prompt_round: true, ..drain });
             self.allowed_latency = allowance;
             return;
         }
         self.latency = round.slow_latency_sum / round.slow_count;
+        if self.is_bound_to_lowest_latency() && !round.exceeded_minimum {
+            // No cut could bring a lower latency back: the path has become slower.
+            self.lowest_latency = RecentMinimum::default();
+        }
         self.lowest_latency.add(now, self.latency);
         self.has_seen_queue |= self.latency > self.lowest_latency.get() * 5 / 4;
-        self.allowed_latency = self.allowed_latency.min(self.latency_max());
+        self.allowed_latency = self.allowed_latency.min(self.allowed_max());
         let drain = self.drain.take();
         if drain.is_some() || !round.exceeded_minimum {
             self.adopt_base(self.latency, drain, allowance);
@@ -516,7 +527,9 @@ impl Window {
     /// Cuts the limit so far that the next round shows the base.
     fn begin_drain(&mut self, now: Time, allowed_latency: Duration) {
         let ends_at = now + 4 * self.latency;
-        self.drain = Some(Drain { started_at: now, ends_at, previous_limit: self.limit });
+        let previous_limit = self.limit;
+        self.drain =
+            Some(Drain { started_at: now, ends_at, previous_limit, had_prompt_round: false });
         self.is_starting = false;
         let without_loss = allowed_latency - self.round_trip.min(allowed_latency / 2);
         let lowest = self.lowest_latency.get();
@@ -573,10 +586,11 @@ impl Window {
         let was_too_slow = self.latency > self.allowed_latency;
         // A lost packet delays the calls behind it by a round trip, which is no queue.
         self.allowed_latency =
-            (base * 3 / 2 + allowance / 2 + self.round_trip).min(self.latency_max()).max(allowance);
+            (base * 3 / 2 + allowance / 2 + self.round_trip).min(self.allowed_max()).max(allowance);
         if let Some(drain) = drain
             && was_too_slow
             && self.latency <= self.allowed_latency
+            && !(self.has_conflicts && drain.had_prompt_round)
         {
             // The path is slow, not full.
             self.limit = self.limit.max(drain.previous_limit);
@@ -593,6 +607,21 @@ impl Window {
         let share =
             if self.is_shared() { (3 * self.round_trip).clamp(sixth, third) } else { third };
         share.max(self.disk_latency()).max(fast_latency).max(ROUND_MIN)
+    }
+
+    /// The work of aborted calls outlasts a drain, and passes for the base and for the round trip. Each
+    /// queue would thus justify a longer one. A group cannot drain the queue of the others.
+    fn is_bound_to_lowest_latency(&self) -> bool {
+        self.has_conflicts && !self.is_shared()
+    }
+
+    /// The most that a measured base can allow.
+    fn allowed_max(&self) -> Duration {
+        if !self.is_bound_to_lowest_latency() {
+            return self.latency_max();
+        }
+        // A lost packet at most doubles the latency.
+        self.latency_max().min(self.disk_latency().max(2 * self.lowest_latency.get()))
     }
 
     /// The latency that the disk may cause without any queue.
