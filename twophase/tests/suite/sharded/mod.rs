@@ -12,6 +12,7 @@ mod long_queue;
 mod machine;
 mod operator;
 mod quiescence;
+mod recovery;
 mod single_machine;
 mod slow_link;
 mod snapshot_membership;
