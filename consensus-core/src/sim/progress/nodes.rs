@@ -222,6 +222,10 @@ impl<P: NodeProtocol<Request: Application<P>>> Cluster for Nodes<P> {
         self.stores.iter().map(SharedStore::append_count).sum()
     }
 
+    fn least_stretch(&self) -> Option<f64> {
+        None
+    }
+
     fn note(&mut self, text: fmt::Arguments<'_>) {
         if let Some(trace) = &mut self.trace {
             let what = What::Note(text.to_string());

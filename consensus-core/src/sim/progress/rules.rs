@@ -31,6 +31,17 @@ struct Activity {
     traffic: Traffic,
     /// To all disks.
     write_count: u64,
+    /// The [stretch](super::Cluster::least_stretch) of the most frequent timers.
+    stretch: Option<f64>,
+}
+
+impl Activity {
+    /// The bytes that these heartbeats would take with the timers of `later`. Followers adapt theirs to
+    /// the link to their leader, so a nearer leader brings more heartbeats.
+    fn bytes_at_pace_of(&self, later: &Self) -> usize {
+        let speedup = self.stretch.zip(later.stretch).map_or(1.0, |(own, later)| own / later);
+        (self.traffic.bytes as f64 * speedup.max(1.0)) as usize
+    }
 }
 
 impl Runner<'_> {
@@ -310,10 +321,11 @@ impl Runner<'_> {
         self.drain_links()?;
         loop {
             let is_last_window = self.now >= deadline;
-            let Activity { traffic, write_count } = self.measure_idle_window()?;
+            let activity = self.measure_idle_window()?;
+            let Activity { traffic, write_count, .. } = activity;
             // The numbers in heartbeats grow, and leaders of several groups may now share a link.
             let leader_count = self.shape.group_count * self.profile.log_count;
-            let bytes_max = (1 + leader_count) * heartbeats.traffic.bytes;
+            let bytes_max = (1 + leader_count) * heartbeats.bytes_at_pace_of(&activity);
             if write_count <= 2 * heartbeats.write_count && traffic.bytes <= bytes_max {
                 self.count_check(CLUSTER_RESTS);
                 return Ok(());
@@ -345,7 +357,8 @@ impl Runner<'_> {
         self.bandwidth().take_busiest_traffic();
         self.run_for(self.idle_window())?;
         let write_count = self.cluster.write_count() - previous_write_count;
-        Ok(Activity { traffic: self.bandwidth().take_busiest_traffic(), write_count })
+        let stretch = self.cluster.least_stretch();
+        Ok(Activity { traffic: self.bandwidth().take_busiest_traffic(), write_count, stretch })
     }
 
     /// Longer than the interval of any retry.

@@ -59,8 +59,8 @@ pub(in crate::sim) fn run_worlds(
         };
         let mut world = subject.create_world(plan, None)?;
         world.trace = settings.trace.then(Vec::new);
-        let choices = vec![profile.round_trip_choice; shape.members.count()];
-        world.adaptive_timeouts = Some(AdaptiveTimeouts { timeouts: profile.timeouts, choices });
+        let (choice, node_count) = (profile.round_trip_choice, shape.members.count());
+        world.adaptive_timeouts = Some(AdaptiveTimeouts::new(profile.timeouts, choice, node_count));
         if shape.quiesces {
             world.quiesce_after = Some(rng.within(3..=10) as u8);
             world.start_probes(&profile.timeouts);
@@ -244,6 +244,11 @@ impl Cluster for Worlds<'_, '_> {
 
     fn write_count(&self) -> u64 {
         self.worlds.iter().map(|world| world.counts.records + world.counts.snapshots.0).sum()
+    }
+
+    fn least_stretch(&self) -> Option<f64> {
+        let timeouts = self.worlds.iter().filter_map(|world| world.adaptive_timeouts.as_ref());
+        timeouts.flat_map(AdaptiveTimeouts::factors).copied().reduce(f64::min)
     }
 
     fn note(&mut self, text: fmt::Arguments<'_>) {

@@ -6,12 +6,24 @@ use crate::{
     Algorithm, Timeouts,
     protocol::round_trip::{ROUND_TRIP_MAX, RoundTripChoice},
 };
-use alloc::vec::Vec;
+use alloc::{vec, vec::Vec};
 
 pub(crate) struct AdaptiveTimeouts {
-    pub(crate) timeouts: Timeouts,
+    timeouts: Timeouts,
     /// By node.
-    pub(crate) choices: Vec<RoundTripChoice>,
+    choices: Vec<RoundTripChoice>,
+    /// The latest factor for each node's timeouts.
+    factors: Vec<f64>,
+}
+
+impl AdaptiveTimeouts {
+    pub(crate) fn new(timeouts: Timeouts, choice: RoundTripChoice, node_count: usize) -> Self {
+        Self { timeouts, choices: vec![choice; node_count], factors: vec![1.0; node_count] }
+    }
+
+    pub(crate) fn factors(&self) -> &[f64] {
+        &self.factors
+    }
 }
 
 impl Environment {
@@ -39,6 +51,8 @@ impl Environment {
         });
         let choice = &mut adaptive.choices[node_index];
         let round_trip = choice.choose(now, &mut round_trips, self.nodes.len(), leader_round_trip);
-        adaptive.timeouts.stretch(round_trip.min(ROUND_TRIP_MAX))
+        let factor = adaptive.timeouts.stretch(round_trip.min(ROUND_TRIP_MAX));
+        adaptive.factors[node_index] = factor;
+        factor
     }
 }
