@@ -48,6 +48,8 @@ pub enum BackupProgress<'a> {
         /// The number of groups in the backup.
         total: usize,
     },
+    /// The shards are finishing their open transactions, so that all can be read at one moment.
+    AwaitingCut,
 }
 
 /// Receives progress reports.
@@ -102,6 +104,7 @@ impl fmt::Display for BackupProgress<'_> {
             Self::SourceFailed(node, error) => {
                 write!(f, "node {node} failed, trying another node: {error}")
             }
+            Self::AwaitingCut => write!(f, "waiting for the shards' leaders and open transactions"),
             Self::CutLost => write!(f, "the shards could not be read at one moment, retrying"),
             Self::Verifying => write!(f, "verifying the file"),
             Self::ListingGroups => write!(f, "asking the nodes for their groups"),

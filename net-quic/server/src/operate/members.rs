@@ -19,7 +19,7 @@ use std::{convert::Infallible, time::Duration};
 
 /// Timeout for a change in one group, allowing for an election.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout for a removal in one group. A removal is rejected while too few other nodes respond.
+/// How long a removal in one group is retried while it is rejected, because too few other nodes respond.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a new node to catch up, allowing for a long log.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
@@ -67,8 +67,7 @@ pub(crate) fn members(flags: &MembersFlags) -> anyhow::Result<u8> {
             clear_marker(NodeId(node));
             format!("node {node} votes {log_position}")
         } else if let Some(node) = action.remove {
-            let change = Change::Remove(NodeId(node));
-            let result = change_groups(&client, &groups, &change, REMOVE_TIMEOUT).await;
+            let result = remove(&client, &groups, NodeId(node)).await;
             let log_position = describe_position(result.map_err(refused)?);
             clear_marker(NodeId(node));
             // With `--group`, the node may still have replicas of other groups.
@@ -121,6 +120,19 @@ fn reject_service_managed_changes(flags: &MembersFlags) -> anyhow::Result<()> {
         ));
     }
     Ok(())
+}
+
+/// Removes a node. A removal that is under way gets as long as any other change: on full links, each
+/// of its steps waits behind the data.
+async fn remove(client: &Client, groups: &[GroupId], node: NodeId) -> anyhow::Result<Index> {
+    let change = Change::Remove(node);
+    match change_groups(client, groups, &change, REMOVE_TIMEOUT).await {
+        Err(error) if answer(&error) == Some(ManageError::Unknown) => {
+            crate::output::eshowln!("the removal of node {node} is not confirmed yet; waiting");
+            change_groups(client, groups, &change, CHANGE_TIMEOUT - REMOVE_TIMEOUT).await
+        }
+        result => result,
+    }
 }
 
 /// Promotes a node once it has caught up. The operator may have to start it first.

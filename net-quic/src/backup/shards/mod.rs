@@ -220,6 +220,7 @@ impl Client {
     ) -> Result<ShardBackup, BackupError> {
         progress(BackupProgress::AwaitingLeader);
         self.require_shards().await?;
+        progress(BackupProgress::AwaitingCut);
         let target = retry_lost_cuts(progress, || self.copy_cut(file, options, progress)).await?;
         progress(BackupProgress::Verifying);
         let publish_future = target.run_blocking(|target| {
