@@ -101,12 +101,6 @@ fn work_that_delays_a_probe_is_not_relayed() {
     assert_eq!(one_group::<OverRaft>(9_205_585, &Settings::default()).violation, None);
 }
 
-/// Regression: a long link stretched the allowance for 1 MB of work to a minute.
-#[test]
-fn large_work_for_a_silent_participant_on_a_long_link_is_aborted_soon() {
-    assert_eq!(one_group::<TwoPhase>(9_206_516, &Settings::default()).violation, None);
-}
-
 /// In this seed, a near leader succeeds a distant one, which doubles the rate of heartbeats.
 #[test]
 fn faster_heartbeats_under_a_nearer_leader_count_as_rest() {

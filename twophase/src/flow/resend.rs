@@ -21,11 +21,9 @@ use consensus_core::{
 use core::time::Duration;
 
 /// A participant cannot respond while it receives a message, so the deadline for its vote grows by
-/// this much per KiB of that message. This limits when to give up, never when to resend.
+/// this much per KiB of that message. This limits when to give up, never when to resend. A driver
+/// stretches it with the rounds, as it must: a long link with losses may need 30 s for 1 MB.
 const VOTE_DEADLINE_PER_KIB: Duration = Duration::from_millis(4);
-/// A driver stretches the rounds on slow links, and the allowance per KiB with them, up to this
-/// factor. The stretch follows the round trip, which says little about the bandwidth.
-const ALLOWANCE_STRETCH_MAX: u32 = 4;
 /// A participant that is known to run gets this many vote deadlines. The wait must still end,
 /// because a full participant may withhold its vote.
 const DEADLINES_WHILE_ALIVE: u32 = 10;
@@ -61,12 +59,10 @@ impl ParticipantProgress {
         is_due
     }
 
-    /// The rounds that the largest unanswered work adds to the vote deadline, if a round should take
-    /// `resend` and takes `actual_round`.
-    fn extra_rounds(&self, resend: Duration, actual_round: Duration) -> u32 {
+    /// The rounds of length `resend` that the largest unanswered work adds to the vote deadline.
+    fn extra_rounds(&self, resend: Duration) -> u32 {
         let work_kib = self.largest_work.front().map_or(0, |(_, kib)| *kib);
-        let round = resend.max(actual_round / ALLOWANCE_STRETCH_MAX);
-        let rounds = (VOTE_DEADLINE_PER_KIB * work_kib).as_nanos() / round.as_nanos();
+        let rounds = (VOTE_DEADLINE_PER_KIB * work_kib).as_nanos() / resend.as_nanos();
         u32::try_from(rounds).unwrap_or(u32::MAX)
     }
 }
@@ -80,13 +76,11 @@ pub(crate) struct Wait {
     pub(crate) behind: Transaction,
     /// The number of rounds that the vote timer spans. More than one only with a backlog.
     round_count: u32,
-    /// The start of the consecutive rounds in which a participant was silent.
-    silent_since: Time,
 }
 
 impl Wait {
     pub(crate) const fn new(since: Time, behind: Transaction) -> Self {
-        Self { since, behind, round_count: 1, silent_since: since }
+        Self { since, behind, round_count: 1 }
     }
 }
 
@@ -138,7 +132,7 @@ impl TwoPhase {
             Phase::Delegated { to, .. } => (vec![*to], Default::default()),
             Phase::Decided { .. } => return,
         };
-        let Wait { since, behind, round_count, .. } = *live_transaction.wait;
+        let Wait { since, behind, round_count } = *live_transaction.wait;
         live_transaction.wait.since = *self.now;
         let progress = &self.coordinator.progress;
         overdue.retain(|node| {
@@ -152,17 +146,11 @@ impl TwoPhase {
             None => 0,
         };
         live_transaction.retransmission_rounds = rounds;
-        if rounds <= round_count {
-            live_transaction.wait.silent_since = since;
-        }
         // One deadline, by the actual length of a round, which a driver may have stretched.
         let now = *self.now;
         let report_lifetime = (now.since(since) / round_count).saturating_mul(options.vote_rounds);
-        // The mean, so that one late timer does not use up the allowance of large work.
-        let mean_round = now.since(live_transaction.wait.silent_since) / rounds.max(1);
         let timed_out = silent.find(|node| {
-            let extra_rounds =
-                progress.get(node).map_or(0, |peer| peer.extra_rounds(options.resend, mean_round));
+            let extra_rounds = progress.get(node).map_or(0, |p| p.extra_rounds(options.resend));
             let alive_at = progress.get(node).and_then(|peer| peer.alive_at);
             let is_alive = alive_at.is_some_and(|at| now.since(at) < report_lifetime);
             let deadline_count = if is_alive { DEADLINES_WHILE_ALIVE } else { 1 };
