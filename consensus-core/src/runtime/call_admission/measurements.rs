@@ -25,8 +25,10 @@ pub(super) struct Round {
     pub(super) last_latency: Duration,
     /// The highest latency of a call that met no queue of the window.
     pub(super) first_latency: Option<Duration>,
-    /// The number of slow completed calls that were admitted before the current drain.
+    /// The number of slow completed calls that were admitted before the current drain, and the sum of
+    /// their latencies.
     pub(super) drained_count: u64,
+    pub(super) drained_latency_sum: Duration,
     pub(super) was_full: bool,
     pub(super) exceeded_minimum: bool,
     /// The number of calls that were admitted, and the sum of their timeouts.

@@ -26,9 +26,8 @@ use window::{Charge, Window};
 
 /// The waiting calls are searched for late ones at most this often.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
-/// A turn admits one call for this many open ones, and at least one. The responses of a turn then
-/// share a packet. With single calls, many connections would cost a packet for nearly every call.
-const OPEN_CALLS_PER_TURN_CALL: usize = 32;
+/// A turn admits at most one part in this many of the open calls, but at least one call.
+const TURNS_PER_WINDOW_MIN: usize = 32;
 
 /// What to do with a new call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -176,6 +175,10 @@ impl CallAdmission {
         }
         if self.burst.0 != now {
             self.burst = (now, self.window.open_cost());
+            // A turn ends with its burst, or a source with stuck calls would get all later room.
+            if mem::take(&mut self.turn_call_count) > 0 {
+                self.turns.rotate_left(1);
+            }
         } else if let Some(gap) = self.window.gap_after_burst(self.burst.1) {
             self.paused_until = Some(now + gap);
             return None;
@@ -194,7 +197,7 @@ impl CallAdmission {
         let turn_call_count = mem::take(&mut self.turn_call_count) + 1;
         if queue.is_empty() {
             self.queues.remove(&source);
-        } else if turn_call_count < self.window.open_count() / OPEN_CALLS_PER_TURN_CALL {
+        } else if turn_call_count < self.turn_calls_max() {
             self.turn_call_count = turn_call_count;
             self.turns.push_front(source);
         } else {
@@ -203,6 +206,12 @@ impl CallAdmission {
         self.held_count -= 1;
         self.held_bytes -= call.call.body.len();
         Some(call)
+    }
+
+    /// The responses of a turn share a packet. With turns of one call, many connections would cost a
+    /// packet for nearly every call. A few fill their packets anyway.
+    fn turn_calls_max(&self) -> usize {
+        (self.window.open_count() / TURNS_PER_WINDOW_MIN).min(self.queues.len() / 2)
     }
 
     /// When [`expire`](Self::expire) next has something to do.

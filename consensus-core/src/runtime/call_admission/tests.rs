@@ -268,6 +268,17 @@ fn a_hot_key_does_not_throttle_a_link_that_has_become_longer() {
 }
 
 #[test]
+fn conflicts_do_not_throttle_a_link_that_has_become_longer() {
+    for (earlier_delay, delay) in [(30 * MS, 200 * MS), (100 * MS, 300 * MS)] {
+        let path = Path { delay, slow_from: Time::ZERO + 11 * SECOND, earlier_delay, ..INSTANT };
+        let source = Source { callers: 600, timeout: 5 * SECOND, path };
+        let outcome = run_groups(1, 22, &[source], 256, 3_000)[0];
+        let unthrottled = 480 * 10_000 / delay.as_millis() as u32;
+        assert!(outcome.in_time >= unthrottled / 10 * 9, "{unthrottled}: {outcome:?}");
+    }
+}
+
+#[test]
 fn conflicts_do_not_throttle_a_long_link() {
     let path = Path { delay: 200 * MS, ..INSTANT };
     let source = Source { callers: 1_000, timeout: 3 * SECOND, path };
@@ -322,17 +333,20 @@ fn only_a_queue_that_is_far_too_long_serves_its_newest_call() {
 }
 
 #[test]
-fn a_source_gets_longer_turns_in_a_wide_window() {
-    for (open_count, expected_ids) in [(1, [0, 10, 1, 11, 2, 12]), (96, [0, 1, 2, 10, 11, 12])] {
+fn many_sources_get_longer_turns_in_a_wide_window() {
+    for (open_count, expected_ids) in [(1, [0, 10, 20, 30, 40, 50]), (96, [0, 1, 2, 10, 11, 12])] {
         let mut admission = CallAdmission::new(BusyWindows::default());
         admission.on_batch_started(Time::ZERO, 400 * MS, Duration::ZERO);
         (0..open_count).for_each(|id| admission.on_admitted(Time::ZERO, CallId(100 + id), 0));
-        for id in 0..20 {
+        for id in 0..80 {
             let call = queued_call(CallId(id), id as usize / 10, Bytes::new());
             admission.hold(Time::ZERO, call, Time::ZERO + 10 * SECOND);
         }
         let ids = [(); 6].map(|()| admission.next_call(Time::ZERO).map(|next| next.call.id.0));
         assert_eq!(ids, expected_ids.map(Some));
+        let later_ids = [1, 2].map(|millis| admission.next_call(Time::ZERO + millis * MS));
+        let [first, second] = later_ids.map(|next| next.map(|next| next.options.source));
+        assert_ne!(first, second, "a turn ends with its burst");
     }
 }
 

@@ -81,6 +81,8 @@ struct Drain {
     previous_limit: u64,
     /// Whether a round has had only prompt calls since. The window then grows again by itself.
     had_prompt_round: bool,
+    /// The latency before the cut, if the window was bound to its lowest latency.
+    bound_latency: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -99,6 +101,9 @@ pub(super) struct Window {
     /// The mean latency of the last round's slow calls. Zero if it had none.
     latency: Duration,
     lowest_latency: RecentMinimum,
+    /// The same since the path last seemed to become slower. That may be a mistake, so it only ever
+    /// lowers the allowed latency.
+    reachable_latency: RecentMinimum,
     /// The cost completed per second in the best recent round. A round with a stall, or after a cut,
     /// shows less than the path can carry.
     rate: f64,
@@ -147,6 +152,7 @@ impl Window {
             allowed_latency: ROUND_MIN,
             latency: Duration::ZERO,
             lowest_latency: RecentMinimum::default(),
+            reachable_latency: RecentMinimum::default(),
             rate: 0.0,
             round_trip: Duration::ZERO,
             sync_time: Duration::ZERO,
@@ -355,6 +361,7 @@ impl Window {
             self.latency.is_zero() && round.slow_count == 0 && round.drained_count == 0
         } else if self.drain.is_some_and(|drain| charge.admitted_at < drain.started_at) {
             round.drained_count += 1;
+            round.drained_latency_sum += latency;
             false
         } else {
             round.slow_count += 1;
@@ -506,10 +513,10 @@ impl Window {
             return;
         }
         self.latency = round.slow_latency_sum / round.slow_count;
-        if self.is_bound_to_lowest_latency() && !round.exceeded_minimum {
-            // No cut could bring a lower latency back: the path has become slower.
-            self.lowest_latency = RecentMinimum::default();
+        if self.has_path_slowed(round) {
+            self.reachable_latency = RecentMinimum::default();
         }
+        self.reachable_latency.add(now, self.latency);
         self.lowest_latency.add(now, self.latency);
         self.has_seen_queue |= self.latency > self.lowest_latency.get() * 5 / 4;
         self.allowed_latency = self.allowed_latency.min(self.allowed_max());
@@ -524,12 +531,28 @@ impl Window {
         }
     }
 
+    /// Whether the lowest latency is out of reach: a cut has not lowered the latency, or nothing is left
+    /// to cut.
+    fn has_path_slowed(&self, round: &Round) -> bool {
+        let drain = self.drain.filter(|drain| !drain.had_prompt_round);
+        // The queue may still have been growing when it was cut.
+        let drained_latency = round.drained_latency_sum / round.drained_count.max(1) as u32;
+        let latency_before =
+            drain.and_then(|drain| Some(drain.bound_latency?.max(drained_latency)));
+        latency_before.is_some_and(|latency| self.latency >= latency * 7 / 8)
+            || self.is_bound_to_lowest_latency() && !round.exceeded_minimum
+    }
+
     /// Cuts the limit so far that the next round shows the base.
     fn begin_drain(&mut self, now: Time, allowed_latency: Duration) {
         let ends_at = now + 4 * self.latency;
-        let previous_limit = self.limit;
-        self.drain =
-            Some(Drain { started_at: now, ends_at, previous_limit, had_prompt_round: false });
+        self.drain = Some(Drain {
+            started_at: now,
+            ends_at,
+            previous_limit: self.limit,
+            had_prompt_round: false,
+            bound_latency: self.is_bound_to_lowest_latency().then_some(self.latency),
+        });
         self.is_starting = false;
         let without_loss = allowed_latency - self.round_trip.min(allowed_latency / 2);
         let lowest = self.lowest_latency.get();
@@ -621,7 +644,7 @@ impl Window {
             return self.latency_max();
         }
         // A lost packet at most doubles the latency.
-        self.latency_max().min(self.disk_latency().max(2 * self.lowest_latency.get()))
+        self.latency_max().min(self.disk_latency().max(2 * self.reachable_latency.get()))
     }
 
     /// The latency that the disk may cause without any queue.
