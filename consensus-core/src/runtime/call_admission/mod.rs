@@ -26,7 +26,7 @@ use window::{Charge, Window};
 
 /// The waiting calls are searched for late ones at most this often.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
-/// A turn admits at most one part in this many of the open calls, but at least one call.
+/// The number of open calls divided by this limits the calls of one turn. Each turn admits one or more.
 const TURNS_PER_WINDOW_MIN: usize = 32;
 
 /// What to do with a new call.
@@ -209,7 +209,7 @@ impl CallAdmission {
     }
 
     /// The responses of a turn share a packet. With turns of one call, many connections would cost a
-    /// packet for nearly every call. A few fill their packets anyway.
+    /// packet for nearly every call. A few connections fill their packets anyway.
     fn turn_calls_max(&self) -> usize {
         (self.window.open_count() / TURNS_PER_WINDOW_MIN).min(self.queues.len() / 2)
     }

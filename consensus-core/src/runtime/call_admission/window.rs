@@ -101,8 +101,8 @@ pub(super) struct Window {
     /// The mean latency of the last round's slow calls. Zero if it had none.
     latency: Duration,
     lowest_latency: RecentMinimum,
-    /// The same since the path last seemed to become slower. That may be a mistake, so it only ever
-    /// lowers the allowed latency.
+    /// The lowest latency since [`has_path_slowed`](Self::has_path_slowed) was last true. That test
+    /// can be wrong, so this value is only used to lower the allowed latency.
     reachable_latency: RecentMinimum,
     /// The cost completed per second in the best recent round. A round with a stall, or after a cut,
     /// shows less than the path can carry.
@@ -632,13 +632,14 @@ impl Window {
         share.max(self.disk_latency()).max(fast_latency).max(ROUND_MIN)
     }
 
-    /// The work of aborted calls outlasts a drain, and passes for the base and for the round trip. Each
-    /// queue would thus justify a longer one. A group cannot drain the queue of the others.
+    /// Whether the base is too unreliable to set the allowed latency alone. The work of aborted calls
+    /// outlasts a drain and inflates the base, so each queue would justify a longer one. Groups are
+    /// exempt, because one cannot drain the queue of the others.
     fn is_bound_to_lowest_latency(&self) -> bool {
         self.has_conflicts && !self.is_shared()
     }
 
-    /// The most that a measured base can allow.
+    /// The upper limit of the allowed latency, whatever base was measured.
     fn allowed_max(&self) -> Duration {
         if !self.is_bound_to_lowest_latency() {
             return self.latency_max();

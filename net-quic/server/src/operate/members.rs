@@ -122,7 +122,7 @@ fn reject_service_managed_changes(flags: &MembersFlags) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Removes a node. A removal that is under way gets as long as any other change: on full links, each
+/// Removes a node. A removal in progress gets as long as any other change: on full links, each
 /// of its steps waits behind the data.
 async fn remove(client: &Client, groups: &[GroupId], node: NodeId) -> anyhow::Result<Index> {
     let change = Change::Remove(node);
