@@ -247,10 +247,24 @@ impl Raft {
             }
             // Only a broken or hostile peer sends a term that is close to overflow.
             _ if term >= Self::TERM_LIMIT => false,
+            Message::Vote { pre: true, .. } if matches!(self.role, Role::PreCandidate { .. }) => {
+                self.on_pre_vote_overtaken(term, effects);
+                false
+            }
             _ => {
                 self.become_follower(term, effects);
                 true
             }
+        }
+    }
+
+    /// Adopts the higher term of a rejected pre-vote. The first time, that term may be about to get a
+    /// leader. The second time, a node without pre-vote that cannot win is raising it at every timeout,
+    /// and a request that waited for the next timeout could be a term behind forever.
+    fn on_pre_vote_overtaken(&mut self, term: u64, effects: &mut Effects<Self>) {
+        self.become_follower(term, effects);
+        if core::mem::replace(&mut self.was_overtaken, true) {
+            self.pre_campaign(effects);
         }
     }
 
@@ -452,7 +466,7 @@ impl Raft {
             is_leaving: false,
         }));
         self.leader = Some(self.config.node);
-        self.blocks_election = false;
+        (self.blocks_election, self.was_overtaken) = (false, false);
         self.has_recent_leader = false;
         self.must_acknowledge = false;
         effects.cancel_timer(Timer::Quiet);

@@ -130,6 +130,8 @@ pub struct Raft {
     /// This node is not a voter in its own log, but has rejected a candidate that needs its vote.
     /// It campaigns itself until there is a leader.
     pub(crate) blocks_election: bool,
+    /// A pre-vote has been rejected with a higher term since there was last a leader.
+    pub(crate) was_overtaken: bool,
     /// The record on which the disk hung while this node led. It does not campaign until that
     /// record is durable.
     pub(crate) stalled_write: Option<Since>,

@@ -157,6 +157,7 @@ impl Recovery {
             is_removed: false,
             has_stale_membership: false,
             blocks_election: false,
+            was_overtaken: false,
             stalled_write: None,
             wal_positions: IgnoredInEq(self.wal_positions),
             quiesce_after_heartbeats: None,

@@ -367,6 +367,7 @@ impl Raft {
         }
         self.role = Role::Follower;
         (self.is_removed, self.has_stale_membership, self.blocks_election) = (false, false, false);
+        self.was_overtaken = false;
         self.leader = Some(from);
         self.verified_index = Index::ZERO;
         self.leader_commit = Index::ZERO;

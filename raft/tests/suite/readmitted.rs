@@ -179,6 +179,27 @@ fn a_node_that_has_missed_a_change_stops_raising_its_term() {
     assert!(raises_term(9, 3, true));
 }
 
+/// Found by simulation: a removed node without pre-vote raised the term of the other voter just as
+/// often as this node asked for its pre-vote, so every request came a term too late.
+#[test]
+fn a_pre_vote_that_is_a_term_behind_again_is_repeated_at_once() {
+    let mut node = Node::with_records(config(2, 3), membership_log(2));
+    let requests_after_rejection = |node: &mut Node, term| {
+        expire_election_timeout(node);
+        node.take_sent();
+        node.receive(1, Message::Vote { term, granted: false, pre: true });
+        let is_next_request = |message: &Message| {
+            matches!(message, Message::RequestVote { pre: true, .. }) && message.term() == term + 1
+        };
+        node.take_sent().iter().filter(|(_, message)| is_next_request(message)).count()
+    };
+    assert_eq!(requests_after_rejection(&mut node, 7), 0, "term 7 may get a leader");
+    assert_eq!(requests_after_rejection(&mut node, 8), 2);
+    assert_eq!(requests_after_rejection(&mut node, 8), 0, "this rejection has another cause");
+    node.receive(1, Message::Commit { term: 9, commit: Index::ZERO });
+    assert_eq!(requests_after_rejection(&mut node, 10), 0, "there has been a leader since");
+}
+
 /// Node 1 has promoted node 4 in term 1. Node 2 has overwritten that entry at node 4 in term 2,
 /// and is down. Node 1 needs three of four votes, and node 4 has the more recent log.
 #[test]
