@@ -370,6 +370,7 @@ impl RegisterService {
                         && job.unresolved_version.is_none();
                     if is_unexecuted_write { TRY_ANOTHER_NODE } else { Answer::Unknown }
                 };
+                self.reject_calls_behind(token, sink);
                 self.fail_request(token, response_for, sink);
             }
             Event::Rejected { token, reason } => {
@@ -380,8 +381,21 @@ impl RegisterService {
                     Reason::NoQuorum if job.unresolved_version.is_none() => TRY_ANOTHER_NODE,
                     _ => Answer::Unknown,
                 };
+                if reason == Reason::NoQuorum {
+                    self.reject_calls_behind(token, sink);
+                }
                 self.fail_request(token, response_for, sink);
             }
+        }
+    }
+
+    /// Rejects the calls that have waited for a request that found no quorum. One after the other, each
+    /// would take as long to fail, and could then end with an unknown outcome.
+    fn reject_calls_behind(&mut self, token: Token, sink: &mut Sink<'_>) {
+        let queue = self.requests.get(&token).and_then(|(key, _)| self.queues.get_mut(key));
+        let jobs = queue.map(|queue| core::mem::take(&mut queue.waiting_jobs));
+        for job in jobs.into_iter().flatten() {
+            self.respond(job.id, TRY_ANOTHER_NODE, sink);
         }
     }
 

@@ -435,6 +435,23 @@ fn a_write_without_a_quorum_is_rejected_unless_its_value_may_be_chosen() {
 }
 
 #[test]
+fn calls_that_wait_behind_a_request_without_a_quorum_are_rejected_with_it() {
+    let mut fixture = new_fixture(1);
+    for is_undecided in [false, true] {
+        fixture.call(&put("x"));
+        let (token, ..) = fixture.expect_proposal();
+        let waiting_calls = [put("y"), Operation::Get { key: KEY }].map(|call| fixture.call(&call));
+        fixture.deliver(match is_undecided {
+            true => Event::Undecided { token },
+            false => Event::Rejected { token, reason: Reason::NoQuorum },
+        });
+        let responses = core::mem::take(&mut fixture.out.answers);
+        assert!(waiting_calls.iter().all(|id| responses.contains(&(*id, TRY_ANOTHER_NODE))));
+        assert_eq!((fixture.service.waiting(), fixture.out.requests.len()), (0, 0));
+    }
+}
+
+#[test]
 fn the_cache_is_bounded() {
     let limits = Limits { cached_keys_max: 2, ..Limits::default() };
     let mut fixture = fixture_with(1, limits);
