@@ -101,8 +101,9 @@ fn work_that_delays_a_probe_is_not_relayed() {
     assert_eq!(one_group::<OverRaft>(9_205_585, &Settings::default()).violation, None);
 }
 
-/// In this seed, a near leader succeeds a distant one, which doubles the rate of heartbeats.
+/// In these seeds, a near leader succeeds a distant one, which speeds up heartbeats and tests of the disk.
 #[test]
 fn faster_heartbeats_under_a_nearer_leader_count_as_rest() {
     assert_eq!(one_group::<MultiPaxos>(9_105_435, &Settings::default()).violation, None);
+    assert_eq!(three_groups::<Raft>(9_310_297, &Settings::default()).violation, None);
 }

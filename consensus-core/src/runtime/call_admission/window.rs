@@ -539,6 +539,7 @@ impl Window {
         let drained_latency = round.drained_latency_sum / round.drained_count.max(1) as u32;
         let latency_before =
             drain.and_then(|drain| Some(drain.bound_latency?.max(drained_latency)));
+        // A drain aims at 3/4 or less. Half of that effect counts, because the latency is noisy.
         latency_before.is_some_and(|latency| self.latency >= latency * 7 / 8)
             || self.is_bound_to_lowest_latency() && !round.exceeded_minimum
     }

@@ -104,8 +104,8 @@ trait Cluster {
     /// The number of writes to all disks so far.
     fn write_count(&self) -> u64;
 
-    /// The smallest factor by which a replica has stretched its timers, if the driver tells.
-    fn least_stretch(&self) -> Option<f64>;
+    /// The factor by which `replica` has stretched its timers, if the driver tells.
+    fn stretch(&self, replica: Replica) -> Option<f64>;
 
     /// Adds a line to the trace, if one is kept.
     fn note(&mut self, text: fmt::Arguments<'_>);

@@ -222,7 +222,7 @@ impl<P: NodeProtocol<Request: Application<P>>> Cluster for Nodes<P> {
         self.stores.iter().map(SharedStore::append_count).sum()
     }
 
-    fn least_stretch(&self) -> Option<f64> {
+    fn stretch(&self, _: Replica) -> Option<f64> {
         None
     }
 

@@ -31,17 +31,28 @@ struct Activity {
     traffic: Traffic,
     /// To all disks.
     write_count: u64,
-    /// The [stretch](super::Cluster::least_stretch) of the most frequent timers.
-    stretch: Option<f64>,
+    /// The highest pace of a replica's timers: the inverse of their [stretch](super::Cluster::stretch).
+    highest_pace: f64,
+    /// The sum of the leaders' paces.
+    leader_pace: f64,
 }
 
 impl Activity {
     /// The bytes that these heartbeats would take with the timers of `later`. Followers adapt theirs to
     /// the link to their leader, so a nearer leader brings more heartbeats.
     fn bytes_at_pace_of(&self, later: &Self) -> usize {
-        let speedup = self.stretch.zip(later.stretch).map_or(1.0, |(own, later)| own / later);
-        (self.traffic.bytes as f64 * speedup.max(1.0)) as usize
+        (self.traffic.bytes as f64 * speedup(self.highest_pace, later.highest_pace)) as usize
     }
+
+    /// The same for the writes, with which the leaders test their disks.
+    fn writes_at_pace_of(&self, later: &Self) -> u64 {
+        (self.write_count as f64 * speedup(self.leader_pace, later.leader_pace)) as u64
+    }
+}
+
+/// At least 1, also if a pace is zero because the driver does not tell it.
+fn speedup(pace: f64, later_pace: f64) -> f64 {
+    if pace > 0.0 { (later_pace / pace).max(1.0) } else { 1.0 }
 }
 
 impl Runner<'_> {
@@ -299,12 +310,15 @@ impl Runner<'_> {
         self.run_for(empty_at.since(self.now))
     }
 
+    fn replicas(&self) -> impl Iterator<Item = Replica> {
+        (0..self.shape.group_count).flat_map(|group| {
+            (0..self.shape.members.count()).map(move |node_index| Replica { group, node_index })
+        })
+    }
+
     /// The replicas that consider themselves leader, with their epochs.
     fn leaders(&self) -> Vec<(Replica, Epoch)> {
-        let replicas = (0..self.shape.group_count).flat_map(|group| {
-            (0..self.shape.members.count()).map(move |node_index| Replica { group, node_index })
-        });
-        let leaders = replicas.filter_map(|replica| {
+        let leaders = self.replicas().filter_map(|replica| {
             let status = self.cluster.status(replica)?;
             (status.leader == Some(node_id(replica.node_index))).then_some((replica, status.epoch))
         });
@@ -326,14 +340,15 @@ impl Runner<'_> {
             // The numbers in heartbeats grow, and leaders of several groups may now share a link.
             let leader_count = self.shape.group_count * self.profile.log_count;
             let bytes_max = (1 + leader_count) * heartbeats.bytes_at_pace_of(&activity);
-            if write_count <= 2 * heartbeats.write_count && traffic.bytes <= bytes_max {
+            let writes_max = 2 * heartbeats.writes_at_pace_of(&activity);
+            if write_count <= writes_max && traffic.bytes <= bytes_max {
                 self.count_check(CLUSTER_RESTS);
                 return Ok(());
             }
             if is_last_window {
                 let detail = format!(
                     "in {:.1?}, the nodes made {write_count} writes and put {} messages with {} \
-                     bytes on one link; heartbeats explain {bytes_max} bytes",
+                     bytes on one link; heartbeats explain {writes_max} writes and {bytes_max} bytes",
                     self.idle_window(),
                     traffic.messages,
                     traffic.bytes
@@ -357,8 +372,11 @@ impl Runner<'_> {
         self.bandwidth().take_busiest_traffic();
         self.run_for(self.idle_window())?;
         let write_count = self.cluster.write_count() - previous_write_count;
-        let stretch = self.cluster.least_stretch();
-        Ok(Activity { traffic: self.bandwidth().take_busiest_traffic(), write_count, stretch })
+        let traffic = self.bandwidth().take_busiest_traffic();
+        let pace = |replica| self.cluster.stretch(replica).map_or(0.0, f64::recip);
+        let highest_pace = self.replicas().map(pace).fold(0.0, f64::max);
+        let leader_pace = self.leaders().into_iter().map(|(leader, _)| pace(leader)).sum();
+        Ok(Activity { traffic, write_count, highest_pace, leader_pace })
     }
 
     /// Longer than the interval of any retry.

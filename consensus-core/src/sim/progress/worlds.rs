@@ -246,9 +246,9 @@ impl Cluster for Worlds<'_, '_> {
         self.worlds.iter().map(|world| world.counts.records + world.counts.snapshots.0).sum()
     }
 
-    fn least_stretch(&self) -> Option<f64> {
-        let timeouts = self.worlds.iter().filter_map(|world| world.adaptive_timeouts.as_ref());
-        timeouts.flat_map(AdaptiveTimeouts::factors).copied().reduce(f64::min)
+    fn stretch(&self, replica: Replica) -> Option<f64> {
+        let timeouts = self.worlds[replica.group].adaptive_timeouts.as_ref()?;
+        timeouts.factors().get(replica.node_index).copied()
     }
 
     fn note(&mut self, text: fmt::Arguments<'_>) {
