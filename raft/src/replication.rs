@@ -544,6 +544,7 @@ impl Raft {
         // A host also reports a peer that has just started.
         self.note_peer();
         self.campaign_if_first(effects);
+        self.greet_if_learner(node, effects);
     }
 
     /// Handles a failed snapshot transfer to `node`.

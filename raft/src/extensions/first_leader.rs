@@ -1,7 +1,10 @@
 //! Lets a chosen node win the first election after a start, so that thousands of groups need neither
 //! wait for their timeouts nor move their leaders afterwards. Only the timing of elections changes.
 
-use crate::node::{Raft, Role};
+use crate::{
+    message::{Message, UNPROMPTED_ROUND},
+    node::{Raft, Role},
+};
 use consensus_core::{Effects, NodeId};
 
 /// This node's part in the first election.
@@ -31,6 +34,20 @@ impl Raft {
         let spares_leader = self.config.pre_vote && self.config.check_quorum;
         if self.first_election == Some(FirstElection::Campaigns) && spares_leader {
             self.on_election_timeout(effects);
+        }
+    }
+
+    /// Ends the wait of a voter that has just started. Its driver need not report peers that were
+    /// already running, and a learner never campaigns, although the voter may have promoted it and need
+    /// its vote. The message has term zero, so it changes nothing else.
+    pub(crate) fn greet_if_learner(&self, peer: NodeId, effects: &mut Effects<Self>) {
+        let learners = &self.members.newest().1.learners;
+        if self.quiesce_after_heartbeats.is_some()
+            && self.leader.is_none()
+            && self.voters().contains(peer)
+            && learners.iter().any(|learner| learner.node == self.config.node)
+        {
+            effects.send(peer, Message::Heard { term: 0, round: UNPROMPTED_ROUND });
         }
     }
 

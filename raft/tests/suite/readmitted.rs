@@ -200,6 +200,28 @@ fn a_pre_vote_that_is_a_term_behind_again_is_repeated_at_once() {
     assert_eq!(requests_after_rejection(&mut node, 10), 0, "there has been a leader since");
 }
 
+/// Found by simulation: the only voter had promoted the learner and restarted. It waited over a minute
+/// for the chosen first leader, which was that learner.
+#[test]
+fn a_learner_without_a_leader_greets_a_voter_that_has_started() {
+    let position = Place {
+        first: Index(1),
+        epoch: Epoch::of_term(1),
+        previous: Epoch::of_term(0),
+        kind: EntryKind::Membership,
+    };
+    let run = Run::single(position, &members(&[1], &[2], DiskId::default()).to_entry());
+    let records = [Record::HardState { term: 1, vote: None }, Record::Append { run }];
+    let mut learner = Node::with_records(config(2, 1), records);
+    learner.protocol.may_rest(10);
+    let mut messages_after_report = |peer| {
+        learner.batch([Input::Unreachable(NodeId(peer))]);
+        learner.take_sent()
+    };
+    assert!(matches!(messages_after_report(1)[..], [(NodeId(1), Message::Heard { term: 0, .. })]));
+    assert_eq!(messages_after_report(3), []);
+}
+
 /// Node 1 has promoted node 4 in term 1. Node 2 has overwritten that entry at node 4 in term 2,
 /// and is down. Node 1 needs three of four votes, and node 4 has the more recent log.
 #[test]
