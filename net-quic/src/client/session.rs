@@ -74,7 +74,7 @@ pub struct SessionOptions {
     /// nodes that do not.
     ///
     /// The wait is also 700 ms while no node has reported an elected leader, unless the node is
-    /// overloaded. It doubles after each
+    /// overloaded, and grows to 5 s while the call is rejected as busy. It doubles after each
     /// attempt without a response, and ends early when another node reports a new leader.
     pub attempt: Option<Duration>,
 }
@@ -306,6 +306,7 @@ impl Session {
     ) -> Result<Bytes, SessionError> {
         let mut last_error = SessionError::Refused(Refusal::NotLeader(None));
         let (mut backoff, mut timeout_multiplier) = (RETRY_DELAY, 1);
+        let mut attempt_timeout_min = ATTEMPT_TIMEOUT;
         // Set while nodes reject the command itself, so that retrying cannot reveal its outcome.
         let mut is_permanently_rejected = false;
         loop {
@@ -330,7 +331,7 @@ impl Session {
                 let latency = self.client.latency_without_overload();
                 latency
                     .map_or(Duration::MAX, |latency| latency * ATTEMPT_LATENCIES)
-                    .clamp(ATTEMPT_TIMEOUT, ATTEMPT_TIMEOUT_WITH_LEADER_REPORTS)
+                    .clamp(attempt_timeout_min, ATTEMPT_TIMEOUT_WITH_LEADER_REPORTS)
             });
             let timeout = if !self.deduplicates || time_remaining <= attempt_timeout {
                 // This is the last attempt. Reading the round-trip time would lock the connection.
@@ -358,6 +359,12 @@ impl Session {
                 Ok(Answer::Done(result)) => return Ok(result),
                 Ok(Answer::Refused(refusal)) if is_transient(refusal) => {
                     last_error = SessionError::Refused(refusal);
+                    if refusal == Refusal::Busy {
+                        // A node rejects an attempt that is shorter than its queue, however long the
+                        // caller would wait.
+                        attempt_timeout_min =
+                            (attempt_timeout_min * 2).min(ATTEMPT_TIMEOUT_WITH_LEADER_REPORTS);
+                    }
                     if matches!(refusal, Refusal::Busy | Refusal::DiskFull) {
                         // A node that has held the call is overloaded, and an early retry would only
                         // send the command again.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use consensus_core::{
     ClientId, NodeId, Sequence,
     fault::{Fault, Target},
+    runtime::CallOptions,
     service::{Answer, Refusal},
 };
 use futures_util::{FutureExt as _, future::join_all};
@@ -20,7 +21,7 @@ use std::{
     sync::{Arc, Mutex},
     time::Duration,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -90,6 +91,44 @@ fn a_burst_of_expired_calls_does_not_delay_later_ones() {
                 let was_sent = result != Ok(Answer::Refused(Refusal::Busy));
                 assert_eq!(started.count(sequence), usize::from(was_sent), "{result:?}");
             }
+        });
+    }
+}
+
+/// Rejects the calls that cannot wait for this long, like a node with a long queue.
+#[derive(Clone)]
+struct LongQueue(Duration);
+
+impl Gateway for LongQueue {
+    async fn call(&self, _: ClientId, _: Sequence, body: Bytes) -> Answer {
+        sleep(self.0).await;
+        Answer::Done(body)
+    }
+
+    async fn call_with(
+        &self,
+        client: ClientId,
+        sequence: Sequence,
+        body: Bytes,
+        options: CallOptions,
+    ) -> Answer {
+        if options.deadline.is_some_and(|deadline| deadline < Instant::now() + self.0) {
+            return Answer::Refused(Refusal::Busy);
+        }
+        self.call(client, sequence, body).await
+    }
+}
+
+/// A client that has never been served cannot know that the node is overloaded.
+#[test]
+fn a_new_client_whose_timeout_covers_the_queue_is_served() {
+    for queue_seconds in [1, 2, 4] {
+        Simulation::new(1).check(async move |_| {
+            let ca = generate_ca();
+            let node = node(&ca, 1, 1);
+            node.endpoint.serve(LongQueue(queue_seconds * SECOND), String::new);
+            let client = client(&ca, Role::Client, &[&node]);
+            assert_eq!(client.read("query", 10 * SECOND).await.unwrap(), "query");
         });
     }
 }
