@@ -95,16 +95,24 @@ impl TransactionHistory {
     }
 
     /// A participant that must acknowledge the decision but has not logged the outcome yet.
-    fn lagging_participant(&self) -> Option<NodeId> {
+    fn lagging_participant(&self, transaction: Transaction) -> Option<NodeId> {
         let agreeing_nodes = match self.decision {
             Some(Outcome::Commit) => &self.committed_nodes,
             Some(Outcome::Abort) | None => &self.aborted_nodes,
+        };
+        // Only a decision leaves out the read-only participants. The coordinator's vote to itself is
+        // not observable as a message.
+        let is_read_only = |node: &NodeId| {
+            self.decision.is_none()
+                && !self.prepared_nodes.contains(node)
+                && (self.read_only_voters.contains(node) || *node == transaction.coordinator)
         };
         let mut required_nodes = self.required_ackers().iter().copied();
         required_nodes.find(|node| {
             !agreeing_nodes.contains(node)
                 && !self.heuristic_nodes.contains(node)
                 && !self.no_voters.contains_key(node)
+                && !is_read_only(node)
         })
     }
 
@@ -343,7 +351,7 @@ impl Invariants<TwoPhase> for TwoPhaseInvariants {
                 let known_outcome = history.outcome();
                 // If every participant has the outcome, the inquiry was stale, and the presumption
                 // that responds to it is harmless.
-                let is_finished = history.lagging_participant().is_none()
+                let is_finished = history.lagging_participant(*transaction).is_none()
                     && !history.required_ackers().is_empty();
                 let is_valid = match outcome {
                     Outcome::Commit => known_outcome == Some(Outcome::Commit) || is_finished,

@@ -2,6 +2,7 @@
 
 use consensus_core::sim::suite::common::seeds_keep_every_guarantee;
 use consensus_core::sim::suite::scaled;
+use consensus_core::sim::{Settings, run};
 use twophase::TwoPhase;
 
 /// TP-28: safety under faults, then progress of the healed core, then money and outcomes that add up: every
@@ -11,10 +12,16 @@ fn tp28_random_seeds_keep_every_guarantee() {
     seeds_keep_every_guarantee::<TwoPhase>(0..scaled(300));
 }
 
+/// In this seed, a late inquiry gets the presumed commit after all participants have aborted. The abort
+/// is not yet on the disk of the coordinator, which has voted read-only.
+#[test]
+fn a_presumption_that_nobody_waits_for_is_no_violation() {
+    assert_eq!(run::<TwoPhase>(9_600_916, &Settings::default()).violation, None);
+}
+
 #[cfg(feature = "faults")]
 mod planted {
     use super::*;
-    use consensus_core::sim::Settings;
     use twophase::{Options, PlantedBug, Presumption};
 
     fn seed_budget(planted_bug: PlantedBug) -> (u64, Settings) {
