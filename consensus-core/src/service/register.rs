@@ -389,7 +389,7 @@ impl RegisterService {
         }
     }
 
-    /// Rejects the calls that have waited for a request that found no quorum. One after the other, each
+    /// Rejects the calls behind a request that found no quorum or ran out of attempts. In turn, each
     /// would take as long to fail, and could then end with an unknown outcome.
     fn reject_calls_behind(&mut self, token: Token, sink: &mut Sink<'_>) {
         let queue = self.requests.get(&token).and_then(|(key, _)| self.queues.get_mut(key));

@@ -39,7 +39,7 @@ impl Raft {
 
     /// Ends the wait of a voter that has just started. Its driver need not report peers that were
     /// already running, and a learner never campaigns, although the voter may have promoted it and need
-    /// its vote. The message has term zero, so it changes nothing else.
+    /// its vote. The message has term zero, so it may wake a leader but cannot depose one.
     pub(crate) fn greet_if_learner(&self, peer: NodeId, effects: &mut Effects<Self>) {
         let learners = &self.members.newest().1.learners;
         if self.quiesce_after_heartbeats.is_some()
