@@ -81,7 +81,8 @@ pub struct Options {
     /// they are still working. At least 1. Default: 10.
     ///
     /// A participant that is still voting on earlier transactions is not silent. It cannot respond
-    /// while it receives work, so its largest unanswered work adds rounds worth 4 ms per KiB.
+    /// while it receives work, so its largest unanswered work adds rounds worth 2.5 ms per
+    /// KiB, or up to ten times that if the last large work was slow to arrive.
     pub vote_rounds: u32,
     /// How long a prepared participant waits for the outcome before it inquires. Randomized between
     /// one and two times this value, and doubled with each round up to a factor of 64. Must not be

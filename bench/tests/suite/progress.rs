@@ -107,3 +107,11 @@ fn faster_heartbeats_under_a_nearer_leader_count_as_rest() {
     assert_eq!(one_group::<MultiPaxos>(9_105_435, &Settings::default()).violation, None);
     assert_eq!(three_groups::<Raft>(9_310_297, &Settings::default()).violation, None);
 }
+
+/// Regression: a coordinator waited too long for a participant that it could not reach with 1 MB.
+#[test]
+fn large_work_for_an_unreachable_participant_is_aborted_in_time() {
+    for seed in [9_206_516, 9_600_070] {
+        assert_eq!(one_group::<TwoPhase>(seed, &Settings::default()).violation, None);
+    }
+}

@@ -180,7 +180,8 @@ impl TwoPhase {
             if *node == own_id {
                 self.local_messages.push_back(message);
             } else {
-                self.coordinator.progress.entry(*node).or_default().on_work_sent(transaction, work);
+                let progress = self.coordinator.progress.entry(*node).or_default();
+                progress.large_work.on_sent(*self.now, transaction, work);
                 live_transaction.send_prepare(*node, message, effects);
             }
         }

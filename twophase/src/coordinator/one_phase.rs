@@ -16,7 +16,8 @@ impl TwoPhase {
         {
             live_transaction.wait.behind = self.coordinator.newest_transaction;
             self.coordinator.reminders.remove(&(*to, transaction));
-            self.coordinator.progress.entry(*to).or_default().on_work_sent(transaction, work);
+            let progress = self.coordinator.progress.entry(*to).or_default();
+            progress.large_work.on_sent(*self.now, transaction, work);
             let (to, boot, work) = (*to, *boot, work.clone());
             let message = Message::CommitOnePhase { transaction, work, boot, oldest_live };
             if to == self.config.node() {

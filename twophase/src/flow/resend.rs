@@ -5,13 +5,14 @@
 //! to any repeated `Prepare`, and one that lacks it responds with `Hello`. On an ordered link
 //! without loss, work is therefore sent once, however slow the link or the resource is.
 
+use super::large_work::LargeWork;
 use crate::{
     Message, Timer, TwoPhase,
     config::{backlog_doublings, backoff},
     coordinator::{Phase, transaction_lower_bound},
     message::NO_INCARNATION,
 };
-use alloc::{collections::VecDeque, vec, vec::Vec};
+use alloc::{vec, vec::Vec};
 use bytes::Bytes;
 use consensus_core::{
     Boot, Effects, NodeId, Time,
@@ -20,10 +21,6 @@ use consensus_core::{
 };
 use core::time::Duration;
 
-/// A participant cannot respond while it receives a message, so the deadline for its vote grows by
-/// this much per KiB of that message. This limits when to give up, never when to resend. A driver
-/// stretches it with the rounds, as it must: a long link with losses may need 30 s for 1 MB.
-const VOTE_DEADLINE_PER_KIB: Duration = Duration::from_millis(4);
 /// A participant that is known to run gets this many vote deadlines. The wait must still end,
 /// because a full participant may withhold its vote.
 const DEADLINES_WHILE_ALIVE: u32 = 10;
@@ -33,22 +30,13 @@ const DEADLINES_WHILE_ALIVE: u32 = 10;
 pub(crate) struct ParticipantProgress {
     pub(crate) votes: Progress,
     pub(crate) acknowledgements: Progress,
-    /// The sizes in KiB of the unanswered work that is larger than all later work, oldest first.
-    largest_work: VecDeque<(Transaction, u32)>,
+    pub(crate) large_work: LargeWork,
     /// When the participant was last reported to run. Only shards report this.
     alive_at: Option<Time>,
     greeted_at: Option<Time>,
 }
 
 impl ParticipantProgress {
-    pub(crate) fn on_work_sent(&mut self, transaction: Transaction, work: &Bytes) {
-        let work_kib = u32::try_from(work.len() >> 10).unwrap_or(u32::MAX);
-        while self.largest_work.back().is_some_and(|(_, kib)| *kib <= work_kib) {
-            self.largest_work.pop_back();
-        }
-        self.largest_work.push_back((transaction, work_kib));
-    }
-
     /// Whether to send a `Greet`. Transactions share one per round, because a `Hello` that arrives
     /// late would be taken for a report of lost work. Simultaneous ones are answered together.
     pub(crate) fn take_due_greeting(&mut self, now: Time, resend: Duration) -> bool {
@@ -57,13 +45,6 @@ impl ParticipantProgress {
             self.greeted_at = Some(now);
         }
         is_due
-    }
-
-    /// The rounds of length `resend` that the largest unanswered work adds to the vote deadline.
-    fn extra_rounds(&self, resend: Duration) -> u32 {
-        let work_kib = self.largest_work.front().map_or(0, |(_, kib)| *kib);
-        let rounds = (VOTE_DEADLINE_PER_KIB * work_kib).as_nanos() / resend.as_nanos();
-        u32::try_from(rounds).unwrap_or(u32::MAX)
     }
 }
 
@@ -93,9 +74,7 @@ impl TwoPhase {
         }
         let progress = self.coordinator.progress.entry(from).or_default();
         progress.votes.record(transaction, *self.now);
-        while progress.largest_work.front().is_some_and(|(oldest, _)| *oldest <= transaction) {
-            progress.largest_work.pop_front();
-        }
+        progress.large_work.on_answered(*self.now, transaction);
         self.coordinator.reminders.remove(&(from, transaction))
     }
 
@@ -148,9 +127,12 @@ impl TwoPhase {
         live_transaction.retransmission_rounds = rounds;
         // One deadline, by the actual length of a round, which a driver may have stretched.
         let now = *self.now;
-        let report_lifetime = (now.since(since) / round_count).saturating_mul(options.vote_rounds);
+        let round = now.since(since) / round_count;
+        let report_lifetime = round.saturating_mul(options.vote_rounds);
         let timed_out = silent.find(|node| {
-            let extra_rounds = progress.get(node).map_or(0, |p| p.extra_rounds(options.resend));
+            let large_work = progress.get(node).map(|peer| &peer.large_work);
+            let extra_rounds =
+                large_work.map_or(0, |work| work.extra_rounds(options.resend, round));
             let alive_at = progress.get(node).and_then(|peer| peer.alive_at);
             let is_alive = alive_at.is_some_and(|at| now.since(at) < report_lifetime);
             let deadline_count = if is_alive { DEADLINES_WHILE_ALIVE } else { 1 };

@@ -112,6 +112,30 @@ fn a_burst_commits_over_a_slow_link_without_copies() {
     }
 }
 
+/// At 1 Mbit/s the work takes 8.4 s, which is longer than the deadline on an unmeasured link.
+#[test]
+fn a_late_vote_gives_later_work_the_time_that_the_link_needs() {
+    let mut cluster = slow_cluster();
+    let commit = |cluster: &mut Cluster, token| {
+        cluster.ask(1, Request::Begin { token: Token(token), work: large_work(&[2, 3]) });
+        run_until(cluster, |c| outcomes(c).len() as u64 == token);
+        outcomes(cluster).pop()
+    };
+    cluster.limit_bandwidth((1, 2), 8 * TIME_PER_BYTE, |message| encode(message).len());
+    assert_eq!(commit(&mut cluster, 1), Some(Outcome::Abort));
+    for token in 2..=3 {
+        assert_eq!(commit(&mut cluster, token), Some(Outcome::Commit));
+    }
+
+    // Once the link is fast again, so is the abort.
+    cluster.limit_bandwidth((1, 2), TIME_PER_BYTE, |message| encode(message).len());
+    assert_eq!(commit(&mut cluster, 4), Some(Outcome::Commit));
+    cluster.cut(1, 2);
+    let cut_at = cluster.now;
+    assert_eq!(commit(&mut cluster, 5), Some(Outcome::Abort));
+    assert!(cluster.now.since(cut_at) < Duration::from_secs(5));
+}
+
 /// Begins 2,560 transactions while `cut_nodes` receive nothing.
 fn cluster_with_backlog(cut_nodes: &[u16]) -> Cluster {
     let mut cluster = fast_cluster();
