@@ -123,6 +123,8 @@ fn a_late_vote_gives_later_work_the_time_that_the_link_needs() {
     };
     cluster.limit_bandwidth((1, 2), 8 * TIME_PER_BYTE, |message| encode(message).len());
     assert_eq!(commit(&mut cluster, 1), Some(Outcome::Abort));
+    // The vote arrives during this pause.
+    cluster.run(Duration::from_secs(5));
     for token in 2..=3 {
         assert_eq!(commit(&mut cluster, token), Some(Outcome::Commit));
     }

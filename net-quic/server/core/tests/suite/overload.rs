@@ -228,6 +228,12 @@ async fn overload(
         for _ in 0..5 {
             quiet_latency = quiet_latency.max(load.latency(&mut quiet_session).await);
         }
+        // A new client has measured nothing yet.
+        let new_latency = match create_dir(world).client().unwrap().session(TIMEOUT).await {
+            Ok(mut session) => load.latency(&mut session).await,
+            Err(_) => TIMEOUT,
+        };
+        quiet_latency = quiet_latency.max(new_latency);
     }
     drop((few_callers, many_callers));
     sleep(2 * timeout).await;
