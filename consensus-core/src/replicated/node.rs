@@ -300,7 +300,7 @@ impl<H: Hosting> Replicated<H> {
         message: MessageOf<H>,
         effects: &mut Effects<Self>,
     ) {
-        let Some((from, message)) = self.router.receive(from, message, effects) else {
+        let Some((from, message)) = self.router.receive(now, from, message, effects) else {
             return;
         };
         match message {

@@ -11,7 +11,9 @@
 use super::Message;
 use crate::{
     Early, Effects, Lsn, NodeId, Protocol, Time, Wire, codec, kv::encode, sorted::SortedMap,
+    wire::Splices,
 };
+use alloc::vec::Vec;
 use bytes::Bytes;
 use core::time::Duration;
 
@@ -21,6 +23,10 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// A longer message, which takes more than one packet, may itself be what delays the direct probe.
 /// It is not repeated through the relay; its sender's next reminder is.
 const REPEATED_BYTES_MAX: usize = 1 << 10;
+/// A message may fill the link for this long per byte: 1 Mbit/s, with a margin.
+const TIME_PER_BYTE_MAX: Duration = Duration::from_micros(10);
+/// A full link's buffer may delay a direct probe this long.
+const BUFFER_DELAY_MAX: Duration = Duration::from_millis(1_500);
 
 /// A message between the machines `from` and `to`, which a third machine may forward.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -68,9 +74,21 @@ struct Link {
     /// The message that accompanied the unanswered probe. It is repeated as soon as a relay is found,
     /// because its sender may have backed off for many seconds.
     stranded_message: Option<Bytes>,
+    /// Until then, a large message may still be crossing the link.
+    busy_until: Time,
+    /// When the first probe since the last direct response was sent.
+    probed_at: Option<Time>,
 }
 
 impl Link {
+    /// Whether a relayed probe may have won only because a large message delays the direct one. A
+    /// relayed reminder would overtake that message, which would be taken for lost and sent again.
+    fn may_be_only_busy(&self, now: Time) -> bool {
+        self.relay.is_none()
+            && now < self.busy_until
+            && self.probed_at.is_some_and(|at| now.since(at) < BUFFER_DELAY_MAX)
+    }
+
     /// Counts an outgoing message, and returns whether to send probes with it.
     fn count_attempt(&mut self, now: Time, expects_response: bool) -> bool {
         let is_retry =
@@ -81,9 +99,23 @@ impl Link {
         if is_probe_due {
             self.next_probe_at = now + PROBE_INTERVAL;
             self.is_peer_relaying = false;
+            self.probed_at.get_or_insert(now);
         }
         is_probe_due
     }
+}
+
+/// The longest time that a message of the outer protocol is expected to fill a link.
+fn transfer_time_max<G, O: Wire>(message: &Message<G, O>) -> Duration {
+    let (Message::Own(message) | Message::ToHosted(message) | Message::FromHosted { message, .. }) =
+        message
+    else {
+        return Duration::ZERO;
+    };
+    // Large payloads are counted without a copy.
+    let (mut buffer, mut splices) = (Vec::with_capacity(128), Splices::default());
+    message.encode_spliced(&mut buffer, &mut splices);
+    TIME_PER_BYTE_MAX * u32::try_from(buffer.len() + splices.bytes()).unwrap_or(u32::MAX)
 }
 
 /// Chooses the paths from one machine to its peers.
@@ -113,6 +145,7 @@ impl Router {
             && let Some(link) = self.links.get_mut(&to)
         {
             let relay = link.relay;
+            link.busy_until = link.busy_until.max(now + transfer_time_max(&message));
             // A deferrable message, such as an acknowledgement, expects no response.
             if link.count_attempt(now, !message.can_wait()) {
                 link.stranded_message = Some(encode(&message));
@@ -132,6 +165,7 @@ impl Router {
     /// with its origin.
     pub(super) fn receive<G: Wire, O: Wire>(
         &mut self,
+        now: Time,
         sender: NodeId,
         message: Message<G, O>,
         effects: &mut Effects<impl Protocol<Message = Message<G, O>>>,
@@ -166,7 +200,9 @@ impl Router {
                 effects.send_early(sender, response.to_message(), no_record);
                 None
             }
+            Envelope::ProbeResponse { .. } if relay.is_some() && link.may_be_only_busy(now) => None,
             Envelope::ProbeResponse { .. } => {
+                link.probed_at.take_if(|_| relay.is_none());
                 // The fastest relay wins, but the direct link overrides it however slow it is.
                 let stranded_message = link.stranded_message.take();
                 if stranded_message.is_none() && relay.is_some() {

@@ -44,8 +44,7 @@ impl LargeWork {
             self.largest.pop_back();
         }
         self.largest.push_back((transaction, kib));
-        // Work is sent again only if it was lost, so the response belongs to the last copy.
-        self.timed_transfer.take_if(|transfer| transfer.transaction == transaction);
+        // A copy does not restart the timing, because the response may belong to the original.
         if kib >= TIMED_KIB_MIN {
             self.timed_transfer.get_or_insert(Transfer { transaction, kib, started_at: now });
         }

@@ -17,7 +17,7 @@ use consensus_core::{
         external::{Ask, ExternalService, NoResource, Resource},
     },
     sharded::Sharded,
-    sim::{World, measure::Laboratory},
+    sim::{World, manual_cluster::Cluster, measure::Laboratory},
 };
 use net_quic::{TransactionError, Transactions, node::RunningNode, testing::TestDir};
 use raft::Raft;
@@ -349,6 +349,42 @@ fn a_lone_transaction_finds_a_relay_at_its_first_timeout() {
     assert_eq!(scenario.outcomes.get(&FIRST_PARTICIPANT), Some(&Outcome::Commit));
     let status = scenario.world.protocol(coordinator).map(consensus_core::Protocol::status);
     assert_eq!(status.and_then(|status| status.hosted).map(|hosted| hosted.live), Some(0));
+}
+
+/// The work delays the direct probes by a second. A reminder that took a relay would overtake it.
+#[test]
+fn large_work_crosses_a_full_link_once() {
+    const WORK_BYTES: usize = 128 << 10;
+    let mut cluster = Cluster::<RaftTwoPhase>::default();
+    cluster.application = |_, _, event| match *event {
+        Event::Prepare { transaction, .. } => {
+            Some(Request::Vote { transaction, vote: Vote::Yes { redo: Bytes::new() } })
+        }
+        _ => None,
+    };
+    let mut options = <RaftTwoPhase as Algorithm>::Options::default();
+    // Nodes 1 and 2 are only participants.
+    options.replicas = Some(3);
+    cluster.randomize_timeouts(1);
+    cluster.bootstrap(5, &options);
+    // This driver reports a step's events before its state, from which the checker learns of commits.
+    cluster.invariants = None;
+    cluster.run(Duration::from_secs(2));
+    let coordinator = cluster[3].protocol.leader().expect("one is elected").0;
+    let one_megabit = Duration::from_micros(8);
+    cluster.limit_bandwidth((coordinator, 1), one_megabit, |message| encode(message).len());
+    let work = Bytes::from(vec![7; WORK_BYTES]);
+    let work = vec![(FIRST_PARTICIPANT, work), (SECOND_PARTICIPANT, "food".into())];
+    cluster.ask(coordinator, Request::Begin { token: Token(1), work });
+    cluster.run(Duration::from_secs(5));
+    let copies = cluster.sent.iter().filter(|(.., message)| encode(message).len() > WORK_BYTES);
+    assert_eq!(copies.count(), 1);
+    assert!(
+        cluster
+            .events
+            .iter()
+            .any(|(_, event)| { matches!(event, Event::Ended { outcome: Outcome::Commit, .. }) })
+    );
 }
 
 /// The next coordinator does not know about the calls that wait on this machine.
