@@ -362,9 +362,9 @@ fn large_work_crosses_a_full_link_once() {
         }
         _ => None,
     };
-    let mut options = <RaftTwoPhase as Algorithm>::Options::default();
     // Nodes 1 and 2 are only participants.
-    options.replicas = Some(3);
+    let options =
+        Options::<ReplicatedCoordinator<Raft>> { replicas: Some(3), ..Options::default() };
     cluster.randomize_timeouts(1);
     cluster.bootstrap(5, &options);
     // This driver reports a step's events before its state, from which the checker learns of commits.
