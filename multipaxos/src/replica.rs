@@ -250,19 +250,37 @@ impl MultiPaxos {
         through: Index,
         effects: &mut Effects<Self>,
     ) {
+        let runs = self.take_partial_page(from, after);
+        self.complete_page(from, after, through, runs, effects);
+    }
+
+    /// Adds to `runs`, which follow `after`, until they fill a page, and sends it. Each page costs
+    /// the fetcher a round trip, so it waits for all of its evicted entries.
+    pub(crate) fn complete_page(
+        &mut self,
+        from: NodeId,
+        after: Index,
+        through: Index,
+        mut runs: Vec<Run>,
+        effects: &mut Effects<Self>,
+    ) {
         if after < self.slots.base() {
             if let Some(through) = self.send_snapshot(from, effects) {
                 effects.send(from, Message::SnapshotSent { through });
             }
             return;
         }
-        let mut runs = Vec::new();
-        let (mut next_slot, last_slot) = (after.next(), through.min(self.chosen_index));
-        let mut budget_bytes = self.config.options.append_bytes_max;
-        while next_slot <= last_slot
-            && let Some(run) = self.slots.gather(next_slot, last_slot, budget_bytes)
-            && (runs.is_empty() || run.payload_bytes() <= budget_bytes)
-        {
+        let mut next_slot = runs.last().map_or(after, Run::last).next();
+        let last_slot = through.min(self.chosen_index);
+        let page_bytes = runs.iter().map(Run::payload_bytes).sum();
+        let mut budget_bytes = self.config.options.append_bytes_max.saturating_sub(page_bytes);
+        while next_slot <= last_slot && (runs.is_empty() || budget_bytes > 0) {
+            let Some(run) = self.slots.gather(next_slot, last_slot, budget_bytes) else {
+                return self.defer(from, Deferred::Fetch { after, through, runs });
+            };
+            if !runs.is_empty() && run.payload_bytes() > budget_bytes {
+                break;
+            }
             budget_bytes -= run.payload_bytes().min(budget_bytes);
             next_slot = run.last().next();
             runs.push(run);
@@ -270,8 +288,6 @@ impl MultiPaxos {
         if !runs.is_empty() {
             let chosen = self.chosen_index;
             effects.send(from, Message::Learn { runs, chosen });
-        } else if next_slot <= last_slot {
-            self.defer(from, Deferred::Fetch { after, through });
         }
     }
 

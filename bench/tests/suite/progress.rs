@@ -115,3 +115,9 @@ fn large_work_for_an_unreachable_participant_is_aborted_in_time() {
         assert_eq!(one_group::<TwoPhase>(seed, &Settings::default()).violation, None);
     }
 }
+
+/// Regression: a distant follower got one evicted entry per round trip.
+#[test]
+fn evicted_entries_are_fetched_in_whole_pages() {
+    assert_eq!(one_group::<MultiPaxos>(9_714_003, &Settings::default()).violation, None);
+}

@@ -1,13 +1,22 @@
 //! Requests whose responses wait until evicted entries have been read back from the disk.
 
 use crate::node::{MultiPaxos, Role};
-use consensus_core::{Ballot, Effects, Index, NodeId};
+use alloc::vec::Vec;
+use consensus_core::{Ballot, Effects, Index, NodeId, log::Run};
 
 /// A peer's request whose response is still pending.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Deferred {
-    Fetch { after: Index, through: Index },
-    Promise { ballot: Ballot, after: Index },
+    /// `runs` are the chosen entries after `after` that have been collected so far.
+    Fetch {
+        after: Index,
+        through: Index,
+        runs: Vec<Run>,
+    },
+    Promise {
+        ballot: Ballot,
+        after: Index,
+    },
 }
 
 impl MultiPaxos {
@@ -18,6 +27,20 @@ impl MultiPaxos {
             *peer != from || core::mem::discriminant(old_request) != kind
         });
         self.deferred_requests.push((from, request));
+    }
+
+    /// Ends a peer's deferred fetch. Returns its entries if they follow `after`, so that a repeated
+    /// fetch does not read them again.
+    pub(crate) fn take_partial_page(&mut self, from: NodeId, after: Index) -> Vec<Run> {
+        let is_fetch_of_peer = |(peer, request): &mut (NodeId, Deferred)| {
+            *peer == from && matches!(request, Deferred::Fetch { .. })
+        };
+        match self.deferred_requests.extract_if(.., is_fetch_of_peer).next() {
+            Some((_, Deferred::Fetch { after: page_after, runs, .. })) if page_after == after => {
+                runs
+            }
+            _ => Vec::new(),
+        }
     }
 
     /// Retries the work that needed evicted entries. If they are still missing, it is deferred
@@ -37,7 +60,9 @@ impl MultiPaxos {
     fn respond_to_deferred(&mut self, effects: &mut Effects<Self>) {
         for (from, request) in core::mem::take(&mut self.deferred_requests) {
             match request {
-                Deferred::Fetch { after, through } => self.on_fetch(from, after, through, effects),
+                Deferred::Fetch { after, through, runs } => {
+                    self.complete_page(from, after, through, runs, effects);
+                }
                 // After a higher promise, the candidate's next prepare is rejected instead.
                 Deferred::Promise { ballot, after } if ballot == self.promised => {
                     self.send_promise(ballot, after, effects);
