@@ -2,8 +2,8 @@
 //!
 //! A participant cannot respond while it receives a message, so a slow link looks like a dead
 //! participant. The coordinator times the transfers to tell them apart. A vote that arrives after
-//! the abort is a measurement too, so a retry gets the time that the link needs. This limits when
-//! to give up, never when to resend.
+//! the abort is a measurement too, so later work gets the time that the link needs. This limits
+//! when to give up, never when to resend.
 
 use alloc::collections::VecDeque;
 use bytes::Bytes;
@@ -31,7 +31,7 @@ struct Transfer {
 pub(crate) struct LargeWork {
     /// The sizes in KiB of the unanswered work that is larger than all later work, oldest first.
     largest: VecDeque<(Transaction, u32)>,
-    /// One transfer is timed at once.
+    /// Only one transfer is timed at a time.
     timed_transfer: Option<Transfer>,
     /// The result of the last timed transfer.
     time_per_kib: Option<Duration>,
