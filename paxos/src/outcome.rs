@@ -53,17 +53,14 @@ impl Paxos {
         self.counters.preempted += 1;
         proposal.phase = Phase::Waiting;
         proposal.preemption_count = proposal.preemption_count.saturating_add(1);
-        let (proposal_number, rival_ballot, preemption_count) =
-            (proposal.number, proposal.highest_seen_ballot, proposal.preemption_count);
         if self.is_out_of_attempts(slot) {
             self.give_up_proposal(slot, effects);
             return;
         }
-        effects.cancel_timer(Timer::Resend(proposal_number));
-        effects.set_timer(
-            Timer::Retry(proposal_number),
-            self.retry_delay(rival_ballot, preemption_count),
-        );
+        if let Some(proposal) = self.slots.proposal(slot) {
+            effects.cancel_timer(Timer::Resend(proposal.number));
+            effects.set_timer(Timer::Retry(proposal.number), self.retry_delay(proposal));
+        }
     }
 
     fn is_out_of_attempts(&self, slot: SlotId) -> bool {

@@ -4,10 +4,17 @@
 //! and its first ballot has that round. The node that has waited longest therefore wins the next
 //! version. The others wait for its `Chosen` instead of preempting it, which gives one write per 2.5
 //! round trips. Paxos is safe with any increasing ballots and any delay.
+//!
+//! A proposer that only backs off also waits for its rival if its ballots outlast the backoff.
 
-use crate::{Paxos, Timer, proposer::Phase, slots::SlotId};
+use crate::{
+    Paxos, Timer,
+    flow::backoff::Policy,
+    proposer::{Phase, Proposal},
+    slots::SlotId,
+};
 use consensus_core::{Ballot, Effects, NodeId};
-use core::{ops::RangeInclusive, time::Duration};
+use core::{cmp, ops::RangeInclusive, time::Duration};
 
 impl Paxos {
     /// Starts the first ballot of a proposal, unless it is another node's turn.
@@ -23,8 +30,7 @@ impl Paxos {
             let (proposal_number, rival_ballot) = (proposal.number, proposal.highest_seen_ballot);
             if rival_ballot.round > u64::from(slot_state.seniority) && self.yields_to(rival_ballot)
             {
-                return effects
-                    .set_timer(Timer::Retry(proposal_number), self.retry_delay(rival_ballot, 0));
+                return effects.set_timer(Timer::Retry(proposal_number), self.turn_timeout(1));
             }
         }
         self.start_phase1(slot, effects);
@@ -37,18 +43,28 @@ impl Paxos {
             && !self.silent_peers.contains(&rival_ballot.node)
     }
 
-    /// The delay of the next ballot after `preemption_count` ballots, of which `rival_ballot` preempted the last.
-    pub(crate) fn retry_delay(
-        &self,
-        rival_ballot: Ballot,
-        preemption_count: u32,
-    ) -> RangeInclusive<Duration> {
-        if !self.yields_to(rival_ballot) {
-            return self.config.policy().wait(preemption_count);
+    /// The delay of the next ballot of a proposal that has just been preempted.
+    pub(crate) fn retry_delay(&self, proposal: &Proposal) -> RangeInclusive<Duration> {
+        if self.yields_to(proposal.highest_seen_ballot) {
+            return self.turn_timeout(proposal.preemption_count);
         }
-        // The rival's `Chosen` ends this wait, so the timer only covers a rival that has failed. It
-        // grows in case the rival is merely slow.
-        let timeout = self.config.options().resend.saturating_mul(preemption_count.clamp(1, 8));
+        let policy = self.config.policy();
+        let backoff = policy.wait(proposal.preemption_count);
+        // A backoff far below the round trip never lets the rival finish [Lamport01 §2.4], and one
+        // that the user has set does not adapt to the links. The attempts that were not ballots are
+        // resend timeouts, which show how slow the ballots are.
+        let timeout_count = proposal.attempt_count.saturating_sub(proposal.preemption_count);
+        let is_slow_duel = proposal.preemption_count > 1 && timeout_count > 0;
+        if !is_slow_duel || !matches!(policy, Policy::Uniform { .. } | Policy::Exponential { .. }) {
+            return backoff;
+        }
+        cmp::max_by_key(backoff, self.turn_timeout(timeout_count), |delay| *delay.end())
+    }
+
+    /// The rival's `Chosen` ends a wait for its turn, so this timeout only covers a rival that has
+    /// failed. It grows in case the rival is merely slow.
+    fn turn_timeout(&self, resend_count: u32) -> RangeInclusive<Duration> {
+        let timeout = self.config.options().resend.saturating_mul(resend_count.clamp(1, 8));
         timeout..=timeout.saturating_mul(2)
     }
 

@@ -1,7 +1,8 @@
 //! Paxos in the simulator, under all its faults.
 
-use consensus_core::sim::{Settings, run_with};
-use paxos::Paxos;
+use consensus_core::sim::{RunOptions, Settings, run_with, simulate, suite::scaled};
+use paxos::{Backoff, Paxos};
+use std::time::Duration;
 
 /// A wrong configuration is a violation and not a panic.
 #[test]
@@ -12,6 +13,28 @@ fn options_that_do_not_fit_are_reported() {
     };
     let violation = run_with::<Paxos>(1, &settings, &adjust_options, None).violation;
     assert_eq!(violation.map(|violation| violation.property), Some("configuration"));
+}
+
+/// A backoff that the user has set does not adapt to the links, whose round trips reach 600 ms.
+#[test]
+fn a_backoff_far_below_the_round_trip_does_not_livelock() {
+    let policies = [
+        Backoff::Uniform { low: Duration::ZERO, high: Duration::from_millis(5) },
+        Backoff::Exponential { base: Duration::from_micros(100), cap: Duration::from_millis(20) },
+    ];
+    let settings = Settings::default();
+    let mut failures = Vec::new();
+    for backoff in policies {
+        // About one seed in 300 has a long duel, as these do.
+        for seed in (0..scaled(100)).chain([567, 769, 1_992, 9_730_943, 9_732_427]) {
+            let options = RunOptions::<Paxos>::new(&settings)
+                .with_pressure()
+                .with_adjustment(move |options| options.backoff = backoff);
+            let violation = simulate(seed, options).outcome.violation;
+            failures.extend(violation.map(|violation| format!("{backoff:?} {seed} {violation:?}")));
+        }
+    }
+    assert!(failures.is_empty(), "{} runs fail:\n{}", failures.len(), failures.join("\n"));
 }
 
 #[cfg(feature = "faults")]
