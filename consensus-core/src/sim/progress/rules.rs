@@ -130,7 +130,8 @@ impl Runner<'_> {
     /// calls until their configured timeout; `net-quic` ends them sooner.
     fn check_calls_end(&mut self, healthy_nodes: &[usize]) -> Result<(), Violation> {
         let is_all_healthy = healthy_nodes.len() == self.shape.members.count();
-        let mut deadline = self.now + self.wait_max();
+        let started_at = self.now;
+        let mut deadline = started_at + self.wait_max();
         if self.profile.contract == Contract::Register {
             while !self.open_calls.is_empty() && self.now + self.profile.timeout < deadline {
                 self.report_lost_connections()?;
@@ -141,7 +142,7 @@ impl Runner<'_> {
         if self.profile.has_shards && self.open_calls.values().any(is_at_faulty_node) {
             deadline = deadline + crate::sharded::store::Limits::default().timeout;
         }
-        self.require_within(CALLS_END, deadline.since(self.now), &|runner| {
+        self.require_until(CALLS_END, started_at, deadline, &|runner| {
             if let Some((id, call)) = runner.open_calls.first_key_value() {
                 let node = node_id(call.replica.node_index);
                 return Some(format!("node {node} has not responded to call {id}"));

@@ -185,7 +185,18 @@ impl<'a> Runner<'a> {
         limit: Duration,
         find_problem: &dyn Fn(&Self) -> Option<String>,
     ) -> Result<(), Violation> {
-        let deadline = self.now + limit;
+        self.require_until(property, self.now, self.now + limit, find_problem)
+    }
+
+    /// Like [`Self::require_within`], for a wait that began at `started_at`.
+    pub(super) fn require_until(
+        &mut self,
+        property: &'static str,
+        started_at: Time,
+        deadline: Time,
+        find_problem: &dyn Fn(&Self) -> Option<String>,
+    ) -> Result<(), Violation> {
+        let limit = deadline.since(started_at);
         while let Some(problem) = find_problem(self) {
             if self.now >= deadline {
                 return Err(Violation {
