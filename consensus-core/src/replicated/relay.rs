@@ -23,8 +23,9 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// A longer message, which takes more than one packet, may itself be what delays the direct probe.
 /// It is not repeated through the relay; its sender's next reminder is.
 const REPEATED_BYTES_MAX: usize = 1 << 10;
-/// A message may fill the link for this long per byte: 1 Mbit/s, with a margin.
-const TIME_PER_BYTE_MAX: Duration = Duration::from_micros(10);
+/// A longer message may fill the link for this long per byte: 100 kbit/s, with a margin. On a faster
+/// link, the excess delays a relay by at most [`BUFFER_DELAY_MAX`].
+const TIME_PER_BYTE_MAX: Duration = Duration::from_micros(100);
 /// A full link's buffer may delay a direct probe this long.
 const BUFFER_DELAY_MAX: Duration = Duration::from_millis(1_500);
 
@@ -115,7 +116,8 @@ fn transfer_time_max<G, O: Wire>(message: &Message<G, O>) -> Duration {
     // Large payloads are counted without a copy.
     let (mut buffer, mut splices) = (Vec::with_capacity(128), Splices::default());
     message.encode_spliced(&mut buffer, &mut splices);
-    TIME_PER_BYTE_MAX * u32::try_from(buffer.len() + splices.bytes()).unwrap_or(u32::MAX)
+    let excess_bytes = (buffer.len() + splices.bytes()).saturating_sub(REPEATED_BYTES_MAX);
+    TIME_PER_BYTE_MAX * u32::try_from(excess_bytes).unwrap_or(u32::MAX)
 }
 
 /// Chooses the paths from one machine to its peers.

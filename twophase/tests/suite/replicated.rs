@@ -354,7 +354,14 @@ fn a_lone_transaction_finds_a_relay_at_its_first_timeout() {
 /// The work delays the direct probes by a second. A reminder that took a relay would overtake it.
 #[test]
 fn large_work_crosses_a_full_link_once() {
-    const WORK_BYTES: usize = 128 << 10;
+    for kilobits_per_second in [1_000, 250, 125] {
+        assert_eq!(count_copies_of_work(kilobits_per_second), 1, "{kilobits_per_second} kbit/s");
+    }
+}
+
+/// Commits work that fills its link for a second.
+fn count_copies_of_work(kilobits_per_second: u32) -> usize {
+    let work_bytes = kilobits_per_second as usize * 131;
     let mut cluster = Cluster::<RaftTwoPhase>::default();
     cluster.application = |_, _, event| match *event {
         Event::Prepare { transaction, .. } => {
@@ -371,20 +378,19 @@ fn large_work_crosses_a_full_link_once() {
     cluster.invariants = None;
     cluster.run(Duration::from_secs(2));
     let coordinator = cluster[3].protocol.leader().expect("one is elected").0;
-    let one_megabit = Duration::from_micros(8);
-    cluster.limit_bandwidth((coordinator, 1), one_megabit, |message| encode(message).len());
-    let work = Bytes::from(vec![7; WORK_BYTES]);
+    let time_per_byte = Duration::from_millis(8) / kilobits_per_second;
+    cluster.limit_bandwidth((coordinator, 1), time_per_byte, |message| encode(message).len());
+    let work = Bytes::from(vec![7; work_bytes]);
     let work = vec![(FIRST_PARTICIPANT, work), (SECOND_PARTICIPANT, "food".into())];
     cluster.ask(coordinator, Request::Begin { token: Token(1), work });
     cluster.run(Duration::from_secs(5));
-    let copies = cluster.sent.iter().filter(|(.., message)| encode(message).len() > WORK_BYTES);
-    assert_eq!(copies.count(), 1);
     assert!(
         cluster
             .events
             .iter()
             .any(|(_, event)| { matches!(event, Event::Ended { outcome: Outcome::Commit, .. }) })
     );
+    cluster.sent.iter().filter(|(.., message)| encode(message).len() > work_bytes).count()
 }
 
 /// The next coordinator does not know about the calls that wait on this machine.
