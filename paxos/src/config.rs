@@ -59,6 +59,13 @@ pub struct Options {
 }
 
 impl Options {
+    /// Whether all waits are defaults, which a driver may adapt to its links.
+    pub(crate) fn has_default_waits(&self) -> bool {
+        let defaults = Self::default();
+        (self.resend, self.repair) == (defaults.resend, defaults.repair)
+            && [Backoff::TURNS, Backoff::STICKY, Backoff::EXPONENTIAL].contains(&self.backoff)
+    }
+
     /// Sets an option by the name used in scenario files: `thrifty`, `phase1=2`, `phase2=2`.
     /// Accepts every [named option](consensus_core::options).
     ///

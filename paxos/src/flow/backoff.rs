@@ -7,10 +7,11 @@ use core::{fmt, ops::RangeInclusive, time::Duration};
 ///
 /// Besides the variants there are [`TURNS`](Self::TURNS), the default, and [`STICKY`](Self::STICKY).
 ///
-/// A uniform or exponential delay cannot end a duel if it is far below the round trip. A proposer
-/// that has lost two ballots, and has waited longer than [`resend`](crate::Options::resend) for
-/// responses, therefore lets its rival finish. It waits for at most 16 times `resend`, unless its
-/// backoff is longer.
+/// A uniform or exponential delay that you have set does not adapt to the links, and cannot end a
+/// duel if it is far below the round trip. A proposer that has lost two ballots, and has waited
+/// longer than [`resend`](crate::Options::resend) for responses, therefore lets its rival finish.
+/// It waits for at most 16 times `resend`, unless its backoff is longer. On faster links, the
+/// policy alone decides, and a range that is too narrow for the number of proposers livelocks.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Backoff {
     /// Retry immediately. Proposers with equal timing may livelock; this policy demonstrates that.

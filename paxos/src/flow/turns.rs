@@ -55,7 +55,8 @@ impl Paxos {
         // resend timeouts, which show how slow the ballots are.
         let timeout_count = proposal.attempt_count.saturating_sub(proposal.preemption_count);
         let is_slow_duel = proposal.preemption_count > 1 && timeout_count > 0;
-        if !is_slow_duel || !matches!(policy, Policy::Uniform { .. } | Policy::Exponential { .. }) {
+        let backs_off = matches!(policy, Policy::Uniform { .. } | Policy::Exponential { .. });
+        if !is_slow_duel || !backs_off || self.config.options().has_default_waits() {
             return backoff;
         }
         cmp::max_by_key(backoff, self.turn_timeout(timeout_count), |delay| *delay.end())

@@ -132,12 +132,8 @@ impl Algorithm for Paxos {
     /// reader preempts a proposer if it waits less than the proposer's last round trip. The
     /// defaults suit a round trip of up to a fifth of [`Options::resend`].
     fn timeouts(options: &Options) -> Option<Timeouts> {
-        let defaults = Options::default();
-        let has_default_waits = (options.resend, options.repair)
-            == (defaults.resend, defaults.repair)
-            && [Backoff::TURNS, Backoff::STICKY, Backoff::EXPONENTIAL].contains(&options.backoff);
         let resend_timeout = options.resend;
-        Some(match has_default_waits {
+        Some(match options.has_default_waits() {
             true => {
                 Timeouts::fixed("resend", resend_timeout, resend_timeout / 5).stretched_when(true)
             }
