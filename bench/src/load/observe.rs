@@ -30,8 +30,15 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reads the accounts that the clients are changing, until the window ends.
 pub async fn observe<C: Caller>(load: Arc<Load<C>>, mut client: LoadClient) {
+    // With the timeout of the load, an overloaded cluster may reject every read of one client.
+    let timeout = || {
+        let until_drained = (load.window.end() + load.window.timeout).saturating_sub(load.now());
+        until_drained.min(READ_TIMEOUT + load.slack).max(load.window.timeout)
+    };
+    client.timeout = Some(timeout());
     load.open(&mut client).await;
     while load.now() < load.window.end() {
+        client.timeout = Some(timeout());
         // The same distribution as that of the load.
         let account_number = client.next_number();
         let request = client.read(account_number);
@@ -68,8 +75,8 @@ impl ShardLiveness {
 pub fn unobserved<C>(load: &Load<C>) -> Option<String> {
     let is_observed = load.records.have_reads() || load.records.changed().is_empty();
     (!is_observed).then(|| {
-        "unchecked: no read completed during the load; with more --keys, fewer transactions \
-         conflict with reads"
+        "unchecked: no read completed during the load; use fewer --clients, or more --keys so that \
+         fewer transactions conflict with reads"
             .to_owned()
     })
 }

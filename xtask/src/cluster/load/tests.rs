@@ -30,6 +30,8 @@ enum Behaviour {
     Malformed,
     /// Serves reads of accounts.
     Accounts,
+    /// Like `Accounts`, behind a queue that outlasts the timeout of the load.
+    Overloaded,
     /// Like `Accounts`, but the accounts with this number are locked.
     Locked(u64),
     /// Aborts every transfer for this reason.
@@ -110,7 +112,11 @@ impl Caller for FakeNodes {
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 Ok(Answer::Done(Bytes::from_static(b"\xff")))
             }
-            Behaviour::Accounts => {
+            behaviour @ (Behaviour::Accounts | Behaviour::Overloaded) => {
+                if matches!(behaviour, Behaviour::Overloaded) {
+                    let queue = tokio::time::sleep(Duration::from_millis(60));
+                    tokio::time::timeout(timeout, queue).await.map_err(|_| CallError::Timeout)?;
+                }
                 let items = vec![sharded::Item::default()];
                 let values = sharded::Outcome::Values { items };
                 Ok(Answer::Done(kv::encode(&values)))
@@ -344,6 +350,16 @@ async fn transactions_without_concurrent_reads_are_unchecked() {
     let unread_accounts = read_all(&load, Duration::ZERO, |_, _| {}).await;
     assert_eq!(unread_accounts.expect("the workload is good"), None);
     assert_eq!(unobserved(&load), None, "now there are");
+}
+
+#[tokio::test(start_paused = true)]
+async fn overloaded_shards_are_observed_without_prolonging_the_run() {
+    let mut load = new_load(Contract::AtomicCommit, vec![Behaviour::Overloaded], None);
+    Arc::get_mut(&mut load).expect("it is ours").groups = Groups::of_shards(2, 1);
+    observe(Arc::clone(&load), load.observer().expect("the workload is good")).await;
+    assert!(load.records.have_reads());
+    // This is virtual time.
+    assert!(load.began.elapsed() <= load.window.end() + load.window.timeout);
 }
 
 /// Regression test: with a dead majority, the check waited for each of thousands of accounts.
