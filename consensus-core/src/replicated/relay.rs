@@ -23,9 +23,10 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// A longer message, which takes more than one packet, may itself be what delays the direct probe.
 /// It is not repeated through the relay; its sender's next reminder is.
 const REPEATED_BYTES_MAX: usize = 1 << 10;
-/// A longer message may fill the link for this long per byte: 100 kbit/s, with a margin. On a faster
-/// link, the excess delays a relay by at most [`BUFFER_DELAY_MAX`].
-const TIME_PER_BYTE_MAX: Duration = Duration::from_micros(100);
+/// A message may fill the link for this long per byte: 1 Mbit/s, with a margin.
+const TIME_PER_BYTE_MAX: Duration = Duration::from_micros(10);
+/// How many times longer it may fill a link that has proved to be slow.
+const SLOW_LINK_FACTOR: u32 = 10;
 /// A full link's buffer may delay a direct probe this long.
 const BUFFER_DELAY_MAX: Duration = Duration::from_millis(1_500);
 
@@ -77,6 +78,11 @@ struct Link {
     stranded_message: Option<Bytes>,
     /// Until then, a large message may still be crossing the link.
     busy_until: Time,
+    /// The same, if the link is slow.
+    slow_busy_until: Time,
+    /// Whether a relay has been chosen although the direct probe was only late. Assuming this of
+    /// every link would delay the relay around a failed one until transactions abort.
+    is_slow: bool,
     /// When the first probe since the last direct response was sent.
     probed_at: Option<Time>,
 }
@@ -85,9 +91,18 @@ impl Link {
     /// Whether a relayed probe may have won only because a large message delays the direct one. A
     /// relayed reminder would overtake that message, which would be taken for lost and sent again.
     fn may_be_only_busy(&self, now: Time) -> bool {
-        self.relay.is_none()
-            && now < self.busy_until
-            && self.probed_at.is_some_and(|at| now.since(at) < BUFFER_DELAY_MAX)
+        let busy_until = if self.is_slow { self.slow_busy_until } else { self.busy_until };
+        self.relay.is_none() && now < busy_until && self.may_buffer_probe(now)
+    }
+
+    fn may_buffer_probe(&self, now: Time) -> bool {
+        self.probed_at.is_some_and(|at| now.since(at) < BUFFER_DELAY_MAX)
+    }
+
+    fn on_direct_probe_response(&mut self, now: Time) {
+        self.is_slow |=
+            self.relay.is_some() && now < self.slow_busy_until && self.may_buffer_probe(now);
+        self.probed_at = None;
     }
 
     /// Counts an outgoing message, and returns whether to send probes with it.
@@ -116,8 +131,7 @@ fn transfer_time_max<G, O: Wire>(message: &Message<G, O>) -> Duration {
     // Large payloads are counted without a copy.
     let (mut buffer, mut splices) = (Vec::with_capacity(128), Splices::default());
     message.encode_spliced(&mut buffer, &mut splices);
-    let excess_bytes = (buffer.len() + splices.bytes()).saturating_sub(REPEATED_BYTES_MAX);
-    TIME_PER_BYTE_MAX * u32::try_from(excess_bytes).unwrap_or(u32::MAX)
+    TIME_PER_BYTE_MAX * u32::try_from(buffer.len() + splices.bytes()).unwrap_or(u32::MAX)
 }
 
 /// Chooses the paths from one machine to its peers.
@@ -147,7 +161,9 @@ impl Router {
             && let Some(link) = self.links.get_mut(&to)
         {
             let relay = link.relay;
-            link.busy_until = link.busy_until.max(now + transfer_time_max(&message));
+            let transfer_time = transfer_time_max(&message);
+            link.busy_until = link.busy_until.max(now + transfer_time);
+            link.slow_busy_until = link.slow_busy_until.max(now + transfer_time * SLOW_LINK_FACTOR);
             // A deferrable message, such as an acknowledgement, expects no response.
             if link.count_attempt(now, !message.can_wait()) {
                 link.stranded_message = Some(encode(&message));
@@ -204,7 +220,9 @@ impl Router {
             }
             Envelope::ProbeResponse { .. } if relay.is_some() && link.may_be_only_busy(now) => None,
             Envelope::ProbeResponse { .. } => {
-                link.probed_at.take_if(|_| relay.is_none());
+                if relay.is_none() {
+                    link.on_direct_probe_response(now);
+                }
                 // The fastest relay wins, but the direct link overrides it however slow it is.
                 let stranded_message = link.stranded_message.take();
                 if stranded_message.is_none() && relay.is_some() {

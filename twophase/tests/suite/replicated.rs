@@ -354,13 +354,20 @@ fn a_lone_transaction_finds_a_relay_at_its_first_timeout() {
 /// The work delays the direct probes by a second. A reminder that took a relay would overtake it.
 #[test]
 fn large_work_crosses_a_full_link_once() {
-    for kilobits_per_second in [1_000, 250, 125] {
-        assert_eq!(count_copies_of_work(kilobits_per_second), 1, "{kilobits_per_second} kbit/s");
+    assert_eq!(count_copies_of_work(1_000), [1; 6]);
+}
+
+#[test]
+fn a_slow_link_is_taken_for_a_broken_one_only_once() {
+    for kilobits_per_second in [500, 250, 125] {
+        let copies = count_copies_of_work(kilobits_per_second);
+        let repeated_count = copies.iter().filter(|count| **count != 1).count();
+        assert!(repeated_count <= 1, "{kilobits_per_second} kbit/s: {copies:?}");
     }
 }
 
-/// Commits work that fills its link for a second.
-fn count_copies_of_work(kilobits_per_second: u32) -> usize {
+/// Commits six transactions in turn, each with work that fills its link for a second.
+fn count_copies_of_work(kilobits_per_second: u32) -> [usize; 6] {
     let work_bytes = kilobits_per_second as usize * 131;
     let mut cluster = Cluster::<RaftTwoPhase>::default();
     cluster.application = |_, _, event| match *event {
@@ -380,17 +387,19 @@ fn count_copies_of_work(kilobits_per_second: u32) -> usize {
     let coordinator = cluster[3].protocol.leader().expect("one is elected").0;
     let time_per_byte = Duration::from_millis(8) / kilobits_per_second;
     cluster.limit_bandwidth((coordinator, 1), time_per_byte, |message| encode(message).len());
-    let work = Bytes::from(vec![7; work_bytes]);
-    let work = vec![(FIRST_PARTICIPANT, work), (SECOND_PARTICIPANT, "food".into())];
-    cluster.ask(coordinator, Request::Begin { token: Token(1), work });
-    cluster.run(Duration::from_secs(5));
-    assert!(
-        cluster
-            .events
-            .iter()
-            .any(|(_, event)| { matches!(event, Event::Ended { outcome: Outcome::Commit, .. }) })
-    );
-    cluster.sent.iter().filter(|(.., message)| encode(message).len() > work_bytes).count()
+    [1, 2, 3, 4, 5, 6].map(|number| {
+        cluster.sent.clear();
+        cluster.events.clear();
+        let work = Bytes::from(vec![7; work_bytes]);
+        let work = vec![(FIRST_PARTICIPANT, work), (SECOND_PARTICIPANT, "food".into())];
+        cluster.ask(coordinator, Request::Begin { token: Token(number), work });
+        cluster.run(Duration::from_secs(5));
+        let mut events = cluster.events.iter();
+        assert!(
+            events.any(|(_, event)| matches!(event, Event::Ended { outcome: Outcome::Commit, .. }))
+        );
+        cluster.sent.iter().filter(|(.., message)| encode(message).len() > work_bytes).count()
+    })
 }
 
 /// The next coordinator does not know about the calls that wait on this machine.
