@@ -13,8 +13,11 @@ use super::{part::PartCommand, rope::Rope};
 use crate::{Boot, Lsn, Wire as _, log::Commands};
 use bytes::Bytes;
 
-/// Maximum bytes per part. Other records queue behind a part on the network and on the disks.
+/// The bounds on the bytes per part. Other records queue behind a part on the network and on the disks.
+const PART_BYTES_MIN: usize = 8 << 10;
 const PART_BYTES_MAX: usize = 128 << 10;
+/// The number of parts within those bounds. Without load, each takes a round trip.
+const PART_COUNT: usize = 32;
 /// Under load, a checkpoint gets this many bytes per byte of other records. Until it is complete,
 /// every replica holds those records in addition to the previous checkpoint and its commits.
 const CHECKPOINT_BANDWIDTH_RATIO: usize = 3;
@@ -37,10 +40,11 @@ pub(super) struct PendingCheckpoint {
 
 impl PendingCheckpoint {
     pub(super) fn new(incarnation: Boot, encoding_slices: [Bytes; 2], part_bytes: usize) -> Self {
+        let even_part_bytes = encoding_slices[1].len().div_ceil(PART_COUNT);
         Self {
             incarnation,
             encoding_slices,
-            part_bytes: part_bytes.min(PART_BYTES_MAX),
+            part_bytes: part_bytes.min(even_part_bytes.clamp(PART_BYTES_MIN, PART_BYTES_MAX)),
             proposed_bytes: 0,
             lag_bytes: 0,
             is_interrupted: false,

@@ -165,7 +165,7 @@ impl<P: Algorithm> HostedNode<P> {
     }
 
     pub(super) fn handle(&mut self, now: Time, input: Input<P>) {
-        let checkpoint_bytes_min = unsplit_bytes_max(self.part_bytes);
+        let checkpoint_bytes_min = unsplit_bytes_max(self.part_bytes).min(super::NEGLIGIBLE_BYTES);
         if let Input::Request(request) = &input
             && self.proposals.can_begin_checkpoint()
             && let Some(encoding_slices) =

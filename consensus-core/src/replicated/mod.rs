@@ -40,8 +40,8 @@
 //!
 //! - A record of about eight times [`Options::snapshot_part`] or more is split into several
 //!   commands. Replicas of the first release cannot read those, nor could such a record have been
-//!   sent to them whole. A checkpoint of that size is written in the background, so that other
-//!   records do not wait for it.
+//!   sent to them whole. A checkpoint of more than 32 KiB is always split, and written in the
+//!   background, so that other records do not wait for it.
 //! - A replica keeps the records that the hosted node has not released
 //!   ([`Options::reclaim_every`]), and the group's log entries since its last snapshot
 //!   ([`Options::compact_every`]). The group's log is truncated behind released records, without

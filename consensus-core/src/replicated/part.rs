@@ -48,8 +48,9 @@ pub(super) struct RecordSplitter {
 /// bytes.
 ///
 /// Hosts of the first release skip a [`PartCommand::Part`], and thus every later record. So any
-/// record that they could write must still be a single command. The transport's largest message is
-/// eight parts, less a sixteenth of a part for the envelope.
+/// record that they could write must still be a single command, unless it is the checkpoint of a
+/// shard, which they did not have. The transport's largest message is eight parts, less a sixteenth
+/// of a part for the envelope.
 pub(super) const fn unsplit_bytes_max(part_bytes: usize) -> usize {
     part_bytes.saturating_mul(8) - part_bytes / 16
 }
@@ -57,7 +58,7 @@ pub(super) const fn unsplit_bytes_max(part_bytes: usize) -> usize {
 impl RecordSplitter {
     /// Whether the record takes several commands.
     pub(super) const fn is_split(&self) -> bool {
-        self.skipped_bytes + self.record.len() > unsplit_bytes_max(self.part_bytes)
+        self.skipped_bytes > 0 || self.record.len() > unsplit_bytes_max(self.part_bytes)
     }
 
     /// The bytes of the record that the next command carries.

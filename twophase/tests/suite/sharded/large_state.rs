@@ -270,6 +270,24 @@ fn commits_do_not_wait_for_a_checkpoint() {
     load.assert_values();
 }
 
+/// On a slow link, commits would wait for as long as one long entry takes to cross it.
+#[test]
+fn a_checkpoint_that_fits_into_one_message_is_still_written_in_small_parts() {
+    let mut load = Load::new(1);
+    let longest_record_bytes = |load: &Load| {
+        let records = load.disks.iter().flat_map(|disk| &disk.retained_records);
+        records.map(|(_, bytes)| *bytes).max().unwrap_or(0)
+    };
+    for _ in 0..4 {
+        load.write_all_keys(&[1, 2, 3], |load| {
+            let record_bytes = longest_record_bytes(load);
+            assert!(record_bytes < STATE_BYTES / 3 / 8, "a record of {record_bytes} bytes");
+        });
+    }
+    assert!(load.amplification() > 1.2, "no checkpoint was logged");
+    load.assert_values();
+}
+
 /// Appends reveal a commit that is lost or applied twice.
 #[test]
 fn a_host_may_fail_during_a_background_checkpoint() {
