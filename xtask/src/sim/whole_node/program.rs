@@ -328,13 +328,12 @@ impl<A: Runnable> NodeProgram<A> {
             leader_epoch.set((status.leader == Some(id)).then_some(epoch));
             let (host, first_replica) = (host.as_ref(), replicas[0].node());
             let readiness = host.map_or_else(|| first_replica.readiness(), Host::readiness);
-            let applied_index = first_replica.counts().applied;
             super::true_readiness::observe(
                 cluster,
                 id,
                 readiness.is_ok(),
                 &first_replica.status(),
-                applied_index,
+                &first_replica.counts(),
             );
             super::copies::maybe_take_copy(cluster, id);
             cluster.readiness.borrow_mut().insert(id, readiness);

@@ -2,10 +2,10 @@
 
 use super::{cluster::Cluster, monitoring::wait_until_ready};
 use consensus_core::{
-    Contract, Lsn, NodeId, Violation,
+    Contract, NodeId, Violation,
     fault::{Fault, Target},
     kv,
-    runtime::Status,
+    runtime::{Counts, Status},
 };
 use std::{cell::Cell, time::Duration};
 use tokio::time::{sleep, timeout};
@@ -20,8 +20,8 @@ pub(super) struct ReadinessExpectation {
     highest_applied: Cell<u64>,
     /// A restarted node, and the index that was applied elsewhere before it started.
     catch_up_target: Cell<Option<(NodeId, u64)>>,
-    /// A node with a slow disk, its durable LSN, and since when later records have been pending.
-    slow_disk: Cell<Option<(NodeId, Lsn, Duration)>>,
+    /// A node with a slow disk, its count of syncs, and since when it has waited for the next one.
+    slow_disk: Cell<Option<(NodeId, Option<u64>, Duration)>>,
 }
 
 /// Checks one report of `node`.
@@ -30,8 +30,9 @@ pub(super) fn observe(
     node: NodeId,
     is_ready: bool,
     status: &Status,
-    applied_index: u64,
+    counts: &Counts,
 ) {
+    let applied_index = counts.applied;
     let (expectation, now) = (&cluster.expected_readiness, cluster.world.elapsed());
     expectation.highest_applied.set(expectation.highest_applied.get().max(applied_index));
     let expect_unready = |property, detail| match is_ready {
@@ -47,11 +48,12 @@ pub(super) fn observe(
             format!("has applied {applied_index} of {target_index} entries"),
         );
     }
-    if let Some((slow_node, durable_lsn, pending_since)) = expectation.slow_disk.get()
+    if let Some((slow_node, sync_count, pending_since)) = expectation.slow_disk.get()
         && slow_node == node
     {
-        if status.durable != durable_lsn || status.durable == status.last {
-            expectation.slow_disk.set(Some((node, status.durable, now)));
+        // A slow sync may end early, which the status shows only up to a second later.
+        if sync_count != Some(counts.syncs) || status.durable == status.last {
+            expectation.slow_disk.set(Some((node, Some(counts.syncs), now)));
         } else if now - pending_since > HUNG_DISK_TIMEOUT {
             expect_unready(
                 "unready_with_hung_disk",
@@ -87,7 +89,7 @@ pub(super) async fn maybe_impair_follower(cluster: &Cluster) -> Result<(), Viola
             world.inject(&Fault::Slowdisk(Target::Node(machine), 3 * HUNG_DISK_TIMEOUT));
             // Only after a write does anything wait for the disk.
             if write_unused_key(cluster).await? {
-                expectation.slow_disk.set(Some((node, Lsn::ZERO, world.elapsed())));
+                expectation.slow_disk.set(Some((node, None, world.elapsed())));
                 sleep(HUNG_DISK_TIMEOUT + Duration::from_secs(1)).await;
                 expectation.slow_disk.set(None);
             }
