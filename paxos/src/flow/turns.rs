@@ -5,7 +5,7 @@
 //! version. The others wait for its `Chosen` instead of preempting it, which gives one write per 2.5
 //! round trips. Paxos is safe with any increasing ballots and any delay.
 //!
-//! A proposer that only backs off also waits for its rival if its ballots outlast the backoff.
+//! A proposer that only backs off also waits for its rival if its ballots outlast the resend timeout.
 
 use crate::{
     Paxos, Timer,
