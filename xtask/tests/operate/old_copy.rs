@@ -41,15 +41,21 @@ fn a_cluster_is_recovered_from_snapshots_of_different_ages() {
         };
         let write =
             |value| directory.expect_exit(0, &["kv", "key", value, "--config", "old/node-1.toml"]);
+        // Paxos ends a write as unknown if it needs a killed node whose substitute is still starting.
+        // A read is retried.
+        let wait_for_quorum =
+            || directory.expect_exit(0, &["kv", "key", "--config", "old/node-1.toml"]);
         write("first");
         // Without node 3, every write needs both other nodes.
         cluster.kill_node(3);
+        wait_for_quorum();
         write("second");
         cluster.kill_node(2);
         let copy_status =
             Command::new("cp").args(["-a", "data-2", "copy"]).current_dir(&cluster.dir).status();
         assert!(copy_status.unwrap().success());
         cluster.start_node(2, crate::program().as_ref());
+        wait_for_quorum();
         write("third");
         cluster.stop_node(1);
         cluster.kill_all();
