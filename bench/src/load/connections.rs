@@ -6,6 +6,7 @@ use super::{
     attempt::{Caller, Request, Response},
     client::LoadClient,
     groups::Replica,
+    observe::OBSERVER_CLIENT_NUMBER,
 };
 use crate::{
     app::kv::may_retry,
@@ -28,6 +29,7 @@ pub struct Connections {
     /// The connections of clients without a location.
     default_connections: Vec<Connection>,
     site_connections: Vec<Vec<Connection>>,
+    observer_connection: Option<Connection>,
     options: LoadOptions,
 }
 
@@ -59,6 +61,7 @@ impl Connections {
         Self {
             default_connections: with_group_clients(connections, groups),
             site_connections: Vec::new(),
+            observer_connection: None,
             options: LoadOptions::default(),
         }
     }
@@ -75,6 +78,12 @@ impl Connections {
         self.site_connections.push(with_group_clients(connections, groups));
     }
 
+    /// Gives the client that [observes](super::observe()) a connection of its own. An overloaded node
+    /// serves its connections in turn, so the reads then do not wait behind the load.
+    pub fn add_observer(&mut self, connection: Client, groups: &[GroupId]) {
+        self.observer_connection = with_group_clients(&[connection], groups).pop();
+    }
+
     fn connections_at(&self, site: Option<usize>) -> &[Connection] {
         site.map_or(&self.default_connections, |site| &self.site_connections[site])
     }
@@ -84,8 +93,9 @@ impl Connections {
     pub async fn open(&self, routes: &BTreeSet<(Option<usize>, NodeId)>, timeout: Duration) {
         let mut targets = Vec::new();
         for (site, node) in routes {
-            let connections =
-                self.connections_at(*site).iter().filter_map(|group_clients| group_clients.first());
+            let observer = self.observer_connection.iter().filter(|_| site.is_none());
+            let connections = self.connections_at(*site).iter().chain(observer);
+            let connections = connections.filter_map(|group_clients| group_clients.first());
             targets.extend(connections.map(|connection| (connection, *node)));
         }
         for batch in targets.chunks(CONCURRENT_CONNECTS) {
@@ -102,6 +112,7 @@ impl Connections {
     pub fn set_address(&self, node: NodeId, address: SocketAddr) {
         let connections =
             self.default_connections.iter().chain(self.site_connections.iter().flatten());
+        let connections = connections.chain(&self.observer_connection);
         // The clients of all groups share their table of addresses.
         for connection in connections.filter_map(|group_clients| group_clients.first()) {
             connection.client.set_address(node, address);
@@ -169,8 +180,11 @@ impl Load<Connections> {
     fn group_client(&self, client_number: u32, group: usize) -> &Client {
         let connections = self.caller.connections_at(self.groups.site_of(client_number));
         let number_at_site = client_number as usize / self.groups.sites().len().max(1);
-        let GroupClient { client, nearest_node_client } =
-            &connections[number_at_site % connections.len()][group];
+        let connection = match &self.caller.observer_connection {
+            Some(connection) if client_number == OBSERVER_CLIENT_NUMBER => connection,
+            _ => &connections[number_at_site % connections.len()],
+        };
+        let GroupClient { client, nearest_node_client } = &connection[group];
         match self.groups.preferred_node(client_number, group) {
             Some(node) => nearest_node_client.get_or_init(|| client.near(node)),
             None => client,

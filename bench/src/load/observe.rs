@@ -20,7 +20,7 @@ use tokio::{task::JoinSet, time::sleep};
 
 /// A client number that neither the load nor the preload uses, which keeps the observer's
 /// transactions unique.
-const OBSERVER_CLIENT_NUMBER: u32 = u32::MAX - 10_000;
+pub(super) const OBSERVER_CLIENT_NUMBER: u32 = u32::MAX - 10_000;
 const READER_COUNT: u32 = 32;
 /// Pause between reads during the run: short enough to observe transactions at every stage, long
 /// enough to add little load.

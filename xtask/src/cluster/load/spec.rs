@@ -135,6 +135,9 @@ impl LoadSpec {
             let client_count = self.client_count.div_ceil(self.sites.len() as u32);
             caller.add_site(&open_connections(client_count, site.link()?.as_ref())?, &groups.ids());
         }
+        if self.checks_history && self.shard_count.is_some() {
+            caller.add_observer(connect(None)?, &groups.ids());
+        }
         let records = RecordShards::new(self.window, self.checks_history, cores() as usize);
         Ok(Load {
             contract: self.contract,
