@@ -75,8 +75,8 @@ impl ShardLiveness {
 pub fn unobserved<C>(load: &Load<C>) -> Option<String> {
     let is_observed = load.records.have_reads() || load.records.changed().is_empty();
     (!is_observed).then(|| {
-        "unchecked: no read completed during the load; use fewer --clients, or more --keys so that \
-         fewer transactions conflict with reads"
+        "unchecked: no read completed during the load; use a longer --duration, fewer --clients, or \
+         more --keys so that fewer transactions conflict with reads"
             .to_owned()
     })
 }

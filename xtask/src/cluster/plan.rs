@@ -289,7 +289,7 @@ pub(crate) fn check_membership_faults(
     contract_of: impl Fn(&str) -> Contract,
 ) -> anyhow::Result<()> {
     for plan in plans {
-        // The members of shards are fixed too, but a member may come back with a new disk.
+        // A run changes no members of shards either, but a member may come back with a new disk.
         let mut membership_faults = plan.faults.faults.iter().filter(|spec| match spec.fault {
             Fault::Readmit(_) => plan.shard_count.is_none(),
             ref fault => fault.family() == FaultFamily::Membership,
@@ -298,7 +298,7 @@ pub(crate) fn check_membership_faults(
             && contract_of(&plan.name) != Contract::ReplicatedLog
         {
             return Err(refusal(format!(
-                "--fault '{spec}' is for replicated logs, such as raft and multipaxos; the members of {} are fixed",
+                "--fault '{spec}' is for replicated logs, such as raft and multipaxos; a run keeps the members of {} fixed",
                 plan.name
             )));
         }

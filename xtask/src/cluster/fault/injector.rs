@@ -274,6 +274,7 @@ impl FaultInjector {
         self.reports.insert(fault_index, report);
         if targets.is_empty() {
             let reason = match is_late {
+                true if self.reports.len() == 1 => "it was delayed until the end of the run",
                 true => FaultReport::TOO_LATE,
                 false => FaultReport::NO_TARGET,
             };
