@@ -43,6 +43,8 @@ pub(crate) struct FaultInjector {
     pub(super) node_count: u16,
     /// The measurement time.
     measured_time: Duration,
+    /// Whether beginning or ending a fault took until the end of the measurement.
+    has_overrun: bool,
     pub(super) links: Links,
     pub(super) killed_targets: KilledTargets,
     pub(super) cuts: Cuts,
@@ -71,6 +73,7 @@ impl FaultInjector {
             catalogue,
             node_count: plan.process_count(),
             measured_time: plan.window.measured,
+            has_overrun: false,
             links,
             killed_targets: KilledTargets::default(),
             cuts: Cuts::default(),
@@ -135,10 +138,13 @@ impl FaultInjector {
         nodes: &mut Nodes,
     ) -> anyhow::Result<()> {
         let spec = self.schedule.faults[event.fault_index].clone();
+        let started_at = Instant::now();
         let result = match event.edge {
             Edge::Inject => self.inject(event.fault_index, &spec, now, targets, nodes).await,
             Edge::Heal => self.heal(event.fault_index, &spec, nodes).await,
         };
+        self.has_overrun |= !self.is_after_measurement(now)
+            && self.is_after_measurement(now + started_at.elapsed());
         result.with_context(|| self.schedule.flag(event.fault_index))
     }
 
@@ -274,8 +280,8 @@ impl FaultInjector {
         self.reports.insert(fault_index, report);
         if targets.is_empty() {
             let reason = match is_late {
-                true if self.reports.len() == 1 => "it was delayed until the end of the run",
-                true => FaultReport::TOO_LATE,
+                true if self.has_overrun => FaultReport::TOO_LATE,
+                true => "it was delayed until the end of the run",
                 false => FaultReport::NO_TARGET,
             };
             self.record_missed(fault_index, reason);
@@ -544,5 +550,21 @@ mod tests {
         assert_eq!(nodes.running_nodes(), [NodeId(1)]);
         let missed_faults = injector.missed_faults();
         assert!(missed_faults[0].contains("kill:1@1s' was never injected: "), "{missed_faults:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_fault_is_not_blamed_on_one_that_ended_in_time() {
+        let flags = ClusterFlags::parse_line("--duration 2 --fault kill:1@0.2s --fault kill:2@1s");
+        let plans = build_plans(&flags.expect("these are flags"), &["raft"], &[], &[], 7);
+        let (plans, catalogue) = (plans.expect("it can be run"), Catalogue::of::<Shipped>());
+        let mut injector = FaultInjector::new(&plans[0], Links::default(), catalogue);
+        let mut nodes = Nodes::with_single_process(Command::new("true"), Duration::ZERO);
+        for (event, now_ms) in injector.events().into_iter().zip([200, 2_001]) {
+            let now = Duration::from_millis(now_ms);
+            let injection = injector.apply_event(event, now, Vec::new(), &mut nodes);
+            injection.await.expect("there is nothing to do");
+        }
+        let description = &injector.missed_faults()[1];
+        assert!(description.ends_with("it was delayed until the end of the run"), "{description}");
     }
 }
