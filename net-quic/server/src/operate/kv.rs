@@ -112,18 +112,26 @@ async fn execute_on_shards(
 
 async fn call(client: &Client, body: Bytes, is_write: bool) -> anyhow::Result<Bytes> {
     let session = client.session(REQUEST_TIMEOUT).await;
-    let mut session = session.map_err(|error| operator_error(error, false))?;
+    let mut session = session.map_err(|error| match error {
+        // The operation itself has not been sent.
+        SessionError::Unknown => {
+            operator_error(SessionError::Refused(Refusal::NotLeader(None)), is_write)
+        }
+        error => operator_error(error, is_write),
+    })?;
     let result = session.call(body).await;
     result.map_err(|error| operator_error(error, is_write))
 }
 
 /// Rewords a session error for an operator. Its own message is meant for programs, which can retry
 /// within the session.
-fn operator_error(error: SessionError, may_have_written: bool) -> anyhow::Error {
+fn operator_error(error: SessionError, is_write: bool) -> anyhow::Error {
+    let outcome = match (is_write, error.is_unknown()) {
+        (false, _) => "",
+        (true, false) => "; nothing was written",
+        (true, true) => "; the value may have been written, or may still be",
+    };
     let reason = match error {
-        SessionError::Unknown if may_have_written => {
-            "no response in time; the value may have been written, or may still be".to_owned()
-        }
         SessionError::Unknown | SessionError::Refused(Refusal::NotLeader(_)) => {
             "no response in time".to_owned()
         }
@@ -144,7 +152,7 @@ fn operator_error(error: SessionError, may_have_written: bool) -> anyhow::Error 
         }
         error => return refused(error),
     };
-    refusal(format!("{reason}: `inspect` shows whether a node leads"))
+    refusal(format!("{reason}{outcome}: `inspect` shows the state of each node"))
 }
 
 #[cfg(test)]
@@ -154,15 +162,11 @@ mod tests {
 
     #[test]
     fn errors_report_whether_a_key_may_have_been_written() {
-        let message_for =
-            |error, may_have_written| operator_error(error, may_have_written).to_string();
+        let message_for = |error, is_write| operator_error(error, is_write).to_string();
         assert!(message_for(SessionError::Unknown, true).contains("may have been written"));
         let no_leader_error = SessionError::Refused(Refusal::NotLeader(None));
-        for message in
-            [message_for(SessionError::Unknown, false), message_for(no_leader_error, true)]
-        {
-            assert!(message.starts_with("no response in time: `inspect`"));
-        }
+        assert!(message_for(no_leader_error, true).contains("nothing was written"));
+        assert!(!message_for(SessionError::Unknown, false).contains("written"));
     }
 
     /// One of three nodes is running, and the last node that the client tried is down.
@@ -173,6 +177,6 @@ mod tests {
         let message =
             operator_error(SessionError::Unreachable(unreachable_error), false).to_string();
         assert!(message.starts_with("node 3 cannot be reached"), "{message}");
-        assert!(message.ends_with("`inspect` shows whether a node leads"));
+        assert!(message.ends_with("`inspect` shows the state of each node"));
     }
 }
