@@ -146,7 +146,7 @@ async fn promote(client: &Client, groups: &[GroupId], node: NodeId) -> anyhow::R
         Err(error) if answer(&error).is_some_and(should_retry) => {
             crate::output::eshowln!(
                 "waiting up to ten minutes for node {node} to catch up; start it if it is not \
-                 running"
+                 running, and reduce the load if its link is full"
             );
             tokio::select! {
                 promote_result = change_groups(client, groups, &change, CATCH_UP_TIMEOUT) => promote_result,
