@@ -75,15 +75,15 @@ impl ShardLiveness {
 pub fn unobserved<C>(load: &Load<C>) -> Option<String> {
     let is_observed = load.records.have_reads() || load.records.changed().is_empty();
     (!is_observed).then(|| {
-        "unchecked: no read completed during the load; use a longer --duration, fewer --clients, or \
-         more --keys so that fewer transactions conflict with reads"
+        "unchecked: no read completed during the load; use far fewer --clients if the cluster is \
+         overloaded, a longer --duration on long links, or more --keys if transactions conflict"
             .to_owned()
     })
 }
 
 /// Reads all changed accounts, and periodically calls `on_progress` with the number begun and the total.
 /// Describes those that could not be read, because they stay locked or their shard is unavailable:
-/// `the accounts of 7 of 40 numbers`.
+/// `7 of 40 account numbers`.
 ///
 /// # Errors
 /// When the workload is invalid.
@@ -120,8 +120,7 @@ pub async fn read_all<C: Caller>(
         on_progress(progress.next_index.load(Relaxed).min(account_count), account_count)
     })
     .await?;
-    Ok((unread_count > 0)
-        .then(|| format!("the accounts of {unread_count} of {account_count} numbers")))
+    Ok((unread_count > 0).then(|| format!("{unread_count} of {account_count} account numbers")))
 }
 
 impl<C: Caller> Load<C> {

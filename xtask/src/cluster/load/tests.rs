@@ -366,9 +366,9 @@ async fn overloaded_shards_are_observed() {
 async fn check_does_not_wait_for_every_account_of_unresponsive_shards() {
     let timeout = Duration::from_secs(10);
     for (behaviour, unread_accounts) in [
-        (Behaviour::Silent, Some("the accounts of 400 of 400 numbers")),
-        (Behaviour::Unreachable, Some("the accounts of 400 of 400 numbers")),
-        (Behaviour::Locked(7), Some("the accounts of 1 of 400 numbers")),
+        (Behaviour::Silent, Some("400 of 400 account numbers")),
+        (Behaviour::Unreachable, Some("400 of 400 account numbers")),
+        (Behaviour::Locked(7), Some("1 of 400 account numbers")),
         (Behaviour::Accounts, None),
     ] {
         let mut load = new_load(Contract::AtomicCommit, vec![behaviour; 3], None);
