@@ -41,8 +41,8 @@ fn a_cluster_is_recovered_from_snapshots_of_different_ages() {
         };
         let write =
             |value| directory.expect_exit(0, &["kv", "key", value, "--config", "old/node-1.toml"]);
-        // Paxos ends a write as unknown if it needs a killed node whose substitute is still starting.
-        // A read is retried.
+        // While one node is down and another is still starting, there is no quorum. Paxos then ends
+        // a write as unknown, but a read is retried.
         let wait_for_quorum =
             || directory.expect_exit(0, &["kv", "key", "--config", "old/node-1.toml"]);
         write("first");
