@@ -114,6 +114,10 @@ impl Ledger {
 
     /// Records a write group at `byte_range` of the newest segment, whose checksum seed is `seed`.
     pub(super) fn record_write(&mut self, seed: u32, byte_range: Range<u64>) {
+        // On a full disk, a segment may start out shorter than its first write group.
+        if let Some(newest) = self.segments.back_mut() {
+            newest.bytes = newest.bytes.max(byte_range.end);
+        }
         self.location = Location {
             segment: self.segments.back().map_or(0, |segment| segment.number),
             seed,
@@ -306,6 +310,16 @@ mod tests {
     use std::collections::BTreeSet;
 
     const GROUP: GroupId = GroupId(1);
+
+    #[test]
+    fn a_write_group_that_extends_its_segment_counts_in_the_length() {
+        let mut ledger = Ledger::default();
+        ledger.add_segment(1, 100);
+        ledger.record_write(0, 10..60);
+        assert_eq!((ledger.usage(100).length(), ledger.unused_bytes()), (100, 40));
+        ledger.record_write(0, 60..900);
+        assert_eq!((ledger.usage(100).length(), ledger.unused_bytes()), (900, 0));
+    }
 
     /// Live data exists twice while it is being rewritten, and both copies must fit.
     #[test]

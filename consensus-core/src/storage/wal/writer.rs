@@ -383,6 +383,9 @@ impl Writer {
         segment.end = unsynced_group.end;
         self.sequence += 1;
         self.chain_crc = unsynced_group.chain_crc;
+        if self.segment.end > self.segment.length {
+            self.publish_usage();
+        }
         Ok(())
     }
 
