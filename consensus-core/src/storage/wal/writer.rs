@@ -383,6 +383,7 @@ impl Writer {
         segment.end = unsynced_group.end;
         self.sequence += 1;
         self.chain_crc = unsynced_group.chain_crc;
+        // The file has grown, and the runtime reserves space by the log's length.
         if self.segment.end > self.segment.length {
             self.publish_usage();
         }
