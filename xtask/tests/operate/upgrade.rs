@@ -38,6 +38,7 @@ use std::{
 /// The commits of the releases.
 const RELEASE_0_1_0: &str = "af6d793";
 const RELEASE_0_1_4: &str = "4e41c6bd";
+const RELEASE_0_1_5: &str = "1d42a8f1";
 
 /// The release's binary, if there is one.
 fn released_binary() -> Option<&'static Path> {
@@ -45,7 +46,8 @@ fn released_binary() -> Option<&'static Path> {
     let program = RELEASED_PROGRAM.get_or_init(|| {
         let configured_value = env::var_os("RELEASED_XTASK")?;
         Some(match configured_value.to_str() {
-            Some("build" | "build-0.1.4") => build_release(RELEASE_0_1_4),
+            Some("build" | "build-0.1.5") => build_release(RELEASE_0_1_5),
+            Some("build-0.1.4") => build_release(RELEASE_0_1_4),
             Some("build-0.1.0") => build_release(RELEASE_0_1_0),
             _ => configured_value.into(),
         })
