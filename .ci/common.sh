@@ -1,5 +1,8 @@
 # Functions of the gate's scripts.
 
+# How the long tier is built. With other features or another profile, cargo would build almost everything again.
+long_build=(--locked --profile long --all-features)
+
 step() { printf '\n== [%4d s] %s\n' "$SECONDS" "$*"; }
 
 # Runs a command, and fails if it takes more than $1 minutes: a hang would otherwise hold the machine until it is killed from outside.

@@ -55,6 +55,7 @@ fn transaction(sequence: u64) -> Transaction {
 
 proptest! {
     #[test]
+    #[ignore = "long tier: too slow without optimization"]
     fn a_key_value_store_survives_every_command(commands in vec(command(), 0..40)) {
         let mut store = KeyValue::default();
         for (index, command) in (1..).zip(&commands) {
@@ -67,6 +68,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "long tier: too slow without optimization"]
     fn sessions_survive_every_sequence(
         calls in vec((0..3_u128, edge_case_number(), vec(any::<u8>(), 0..4)), 0..200),
     ) {

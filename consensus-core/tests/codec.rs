@@ -130,6 +130,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "long tier: too slow without optimization"]
     fn fields_round_trip_and_reject_truncation(
         numbers: (u16, u32, u64, u128), ballot in ballot(), key in payload(), text: String,
     ) {

@@ -242,6 +242,7 @@ proptest! {
     #![proptest_config(config())]
 
     #[test]
+    #[ignore = "long tier: too slow without optimization"]
     fn gate_releases_output_exactly_when_the_model_does(batches in batches()) {
         let mut model = ModelGate::default();
         let mut real_gate = RealGate::new(Lsn::ZERO);
@@ -266,6 +267,7 @@ proptest! {
 
     /// Model checking and replays depend on this: only the distance to the last durable record counts.
     #[test]
+    #[ignore = "long tier: too slow without optimization"]
     fn record_numbers_make_no_difference_to_equality(batches in batches()) {
         let mut gate_from_zero = RealGate::new(Lsn::ZERO);
         let mut gate_from_1000 = RealGate::new(Lsn(1_000));

@@ -306,6 +306,7 @@ fn crash_states_are_unreached_without_crashes() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_vote_sent_before_it_is_on_disk_elects_two() {
     assert_bug_found(Fault::SendsEarly, ONE_CRASH, "one winner");
 }
@@ -321,6 +322,7 @@ fn records_that_belong_together_are_torn_apart_by_a_crash() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_vote_counted_twice_is_found_only_if_messages_repeat() {
     let bounds = Bounds { crashes: 0, ..ONE_CRASH };
     assert!(explore(Fault::CountsTwice, bounds).exhausted);
@@ -344,6 +346,7 @@ fn a_panic_in_the_step_that_leaves_the_bounds_is_found() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_vote_released_before_it_is_rewritten_elects_two() {
     let bounds = Bounds { reclaims: 1, ..ONE_CRASH };
     assert!(explore(Fault::None, bounds).exhausted);

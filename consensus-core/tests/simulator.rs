@@ -12,7 +12,7 @@ use consensus_core::{
         key_value::KeyValue,
         replicated_log::{Limits, LogService},
     },
-    sim::{Settings, first_violation, hold},
+    sim::{Settings, first_violation, hold, suite::tier_seeds},
 };
 use std::ops::RangeInclusive;
 
@@ -223,7 +223,7 @@ fn violated_property(bug: Bug) -> &'static str {
 
 #[test]
 fn a_correct_service_passes() {
-    hold::<OneNode>(0..300, &single_node_settings(), &|_| {});
+    hold::<OneNode>(tier_seeds(0..300), &single_node_settings(), &|_| {});
 }
 
 /// A client whose response was lost retries its call, as sessions do on real nodes.

@@ -72,6 +72,7 @@ impl Printer {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_lock_is_exclusive_while_each_process_is_killed_in_turn() {
     let _cluster_guard = lock_cluster();
     let service = start("kill");
@@ -92,6 +93,7 @@ fn a_lock_is_exclusive_while_each_process_is_killed_in_turn() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_dead_holder_loses_the_lock_when_its_lease_expires_in_the_log() {
     let _cluster_guard = lock_cluster();
     let service = start("dead");
@@ -117,6 +119,7 @@ fn a_dead_holder_loses_the_lock_when_its_lease_expires_in_the_log() {
 
 /// An operator need not wait for the end of a long lease.
 #[test]
+#[ignore = "long tier: waits for real timeouts"]
 fn the_lock_of_a_lost_client_can_be_freed() {
     let _cluster_guard = lock_cluster();
     let service = start("freed");
@@ -137,6 +140,7 @@ fn signal(signal_flag: &str, client: &Listening) {
 
 /// The holder's lease expires unnoticed, and its later actions are rejected for their stale token.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_holder_that_was_stopped_gives_up_when_it_resumes() {
     let _cluster_guard = lock_cluster();
     let service = start("stopped");
@@ -154,6 +158,7 @@ fn a_holder_that_was_stopped_gives_up_when_it_resumes() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn sessions_wait_in_line_and_outlive_all_processes() {
     let _cluster_guard = lock_cluster();
     let service = start("line");

@@ -83,6 +83,7 @@ fn cost_per_call(latency: Duration) -> [f64; 3] {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_late_call_costs_as_much_as_a_prompt_one() {
     let prompt = cost_per_call(Duration::from_millis(10));
     let late = cost_per_call(Duration::from_secs(1));

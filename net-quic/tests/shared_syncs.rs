@@ -1,6 +1,7 @@
 //! One disk and one connection for all groups, and a restart.
 //!
-//! Not part of the suite, whose unoptimized hosts are too slow to form batches: see `.cargo/rustc`.
+//! Not part of the suite, whose unoptimized hosts are too slow to form batches: in the long tier,
+//! `.cargo/rustc` optimizes this program.
 #![allow(clippy::unwrap_used)]
 
 #[allow(dead_code, reason = "the suite uses the rest")]
@@ -52,6 +53,7 @@ async fn measure_syncs_per_call(hosts: &Hosts, first_group: u32, group_count: u3
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn groups_share_their_syncs_and_come_back_with_their_states() {
     let mut hosts = Hosts::start().await;
     hosts.start_groups(1..=GROUP_COUNT + 1).await;

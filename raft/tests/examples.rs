@@ -45,6 +45,7 @@ fn next_line(watch: &mut Listening) -> String {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_counter_loses_nothing_when_each_process_is_killed_in_turn() {
     let _cluster_guard = lock_cluster();
     let counter = Processes::start(example("raft", "counter"), "kill", 3);
@@ -64,6 +65,7 @@ fn a_counter_loses_nothing_when_each_process_is_killed_in_turn() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_configuration_store_continues_when_each_process_is_killed_in_turn() {
     let _cluster_guard = lock_cluster();
     let store = Processes::start(example("raft", "config_store"), "kill", 3);
@@ -103,6 +105,7 @@ fn a_configuration_store_continues_when_each_process_is_killed_in_turn() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_lease_expires_by_the_log_and_deletes_its_keys() {
     let _cluster_guard = lock_cluster();
     let store = Processes::start(example("raft", "config_store"), "leases", 3);
@@ -124,6 +127,7 @@ fn a_lease_expires_by_the_log_and_deletes_its_keys() {
 /// The lease's expiry overflows the clock. The command stays in the log, so every start applies it
 /// again.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn the_longest_lease_crashes_no_node_even_after_a_restart() {
     let _cluster_guard = lock_cluster();
     let store = Processes::start(example("raft", "config_store"), "longest", 3);
@@ -149,6 +153,7 @@ fn wait_until_empty(queue: &Processes) {
 
 /// The first job kills the node that runs it, which then cannot report it.
 #[test]
+#[ignore = "long tier: waits for real timeouts"]
 fn an_unreported_job_reruns_at_the_next_leader_with_the_same_id() {
     let _cluster_guard = lock_cluster();
     let queue = Processes::start(example("raft", "job_queue"), "failover", 3);
@@ -187,6 +192,7 @@ fn start_single_node_queue(temp_dir: &TempDir) -> (Processes, PathBuf) {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_job_that_fails_or_is_killed_runs_again_also_when_its_node_can_print_nothing() {
     let _cluster_guard = lock_cluster();
     let temp_dir = TempDir::new().unwrap();
@@ -204,6 +210,7 @@ fn a_job_that_fails_or_is_killed_runs_again_also_when_its_node_can_print_nothing
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn jobs_that_read_stdin_or_are_dropped_do_not_block_the_queue() {
     let _cluster_guard = lock_cluster();
     let temp_dir = TempDir::new().unwrap();
@@ -272,6 +279,7 @@ fn request_with_retry(address: SocketAddr, method: &str, body: &str) -> (u16, St
 }
 
 #[test]
+#[ignore = "long tier: waits for real timeouts"]
 fn a_store_responds_over_http_at_every_node_while_others_are_killed() {
     let _cluster_guard = lock_cluster();
     let temp_dir = TempDir::new().unwrap();
@@ -329,6 +337,7 @@ fn a_store_responds_over_http_at_every_node_while_others_are_killed() {
 
 /// A service manager stops every node this way at each upgrade.
 #[test]
+#[ignore = "long tier: waits for real timeouts"]
 fn a_store_completes_requests_in_flight_on_sigterm() {
     let _cluster_guard = lock_cluster();
     let temp_dir = TempDir::new().unwrap();
@@ -368,6 +377,7 @@ fn run_client_until(
 }
 
 #[test]
+#[ignore = "long tier: waits for real timeouts"]
 fn a_store_over_tcp_survives_kills_and_a_lagging_node_catches_up_by_snapshot() {
     let _cluster_guard = lock_cluster();
     let temp_dir = TempDir::new().unwrap();
@@ -420,6 +430,7 @@ fn a_store_over_tcp_survives_kills_and_a_lagging_node_catches_up_by_snapshot() {
 }
 
 #[test]
+#[ignore = "long tier: waits for real timeouts"]
 fn a_service_on_a_node_loses_nothing_when_its_processes_are_killed() {
     let _cluster_guard = lock_cluster();
     let temp_dir = TempDir::new().unwrap();

@@ -55,6 +55,7 @@ fn measure_allocations(nodes: &mut Bare<TwoPhase>, transaction_count: u64, work:
 
 /// A single test, because the allocation counter is process-wide.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_transaction_costs_as_much_as_the_previous_one_and_leaks_nothing() {
     for presumption in [Presumption::Abort, Presumption::Commit, Presumption::Nothing] {
         let options = Options { presumption, remembered_max: 16, ..Options::default() };

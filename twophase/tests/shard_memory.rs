@@ -136,6 +136,7 @@ impl Machine {
 
 /// A single test, because the allocation counter is process-wide.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_machine_takes_less_than_four_times_the_state() {
     let members = Members::new((1..=3).map(NodeId)).expect("distinct nodes");
     let mut machines = [1, 2, 3].map(|id| Machine::new(&members, NodeId(id)));

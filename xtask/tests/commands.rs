@@ -98,6 +98,7 @@ fn command_lines_containing(pattern: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn invalid_input_gives_one_line_and_status_2() {
     let empty_dir = TestDir::new();
     for args in [
@@ -147,6 +148,7 @@ fn invalid_input_gives_one_line_and_status_2() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn closed_stdout_ends_a_command_quietly() {
     let mut child = Command::new(env!("CARGO_BIN_EXE_xtask"))
         .args(["sim", "--algorithm", "paxos", "--seed", "5", "--trace"])
@@ -207,6 +209,7 @@ address = "127.0.0.1:1"
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_simulation_prints_json_and_nothing_else() {
     let output = xtask(&["sim", "--algorithm", "paxos", "--seeds", "3", "--json"]);
     assert!(output.status.success(), "{}", text(&output.stderr));
@@ -220,6 +223,7 @@ fn a_simulation_prints_json_and_nothing_else() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_range_of_seeds_begins_at_the_first_seed_and_includes_the_operator() {
     let run = |flags: &[&str]| {
         let output = xtask(&[&["sim", "--algorithm", "raft", "--json"], flags].concat());
@@ -235,6 +239,7 @@ fn a_range_of_seeds_begins_at_the_first_seed_and_includes_the_operator() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn groups_are_simulated_only_for_replicated_logs() {
     let output = xtask(&["sim", "--groups", "3", "--seeds", "3", "--json"]);
     assert!(output.status.success(), "{}", text(&output.stderr));
@@ -249,6 +254,7 @@ fn groups_are_simulated_only_for_replicated_logs() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_seed_replays_to_the_same_trace() {
     let replay =
         || xtask(&["sim", "--algorithm", "paxos", "--seed", "5", "--trace", "--nodes", "3"]);
@@ -283,6 +289,7 @@ fn a_scenario_on_two_algorithms_is_labelled_and_drawn_for_each() {
 
 /// Without the warning, an earlier drawing would be mistaken for that of this run.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_scenario_that_fails_is_not_drawn_and_warns() {
     let directory = TestDir::new();
     let [scenario, svg_path] = ["mine.txt", "mine.svg"].map(|name| directory.path().join(name));
@@ -309,6 +316,7 @@ fn a_scenario_that_fails_is_not_drawn_and_warns() {
 
 /// Nodes, clients, a fault, the checker and the report, end to end.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_cluster_survives_a_kill_and_leaves_no_process_behind() {
     let directory = TestDir::new();
     let command_line = "cluster --algorithm paxos --duration 2 --warmup 0 --clients 4 --keys 100 \
@@ -369,6 +377,7 @@ fn a_killed_command_leaves_no_process_behind() {
 /// A build may replace the program during a measurement. Nodes that start later must still run the
 /// same version.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_cluster_continues_when_its_program_is_replaced() {
     let directory = TestDir::new();
     let program = directory.path().join("measured");
@@ -458,6 +467,7 @@ fn compare_fails_only_for_regressions() {
 /// All features of `--hosts`, with a local shell in place of ssh: programs and configurations are copied,
 /// nodes killed and restarted, and nothing is left behind.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn nodes_run_on_named_hosts_and_leave_nothing_there() {
     let directory = TestDir::new();
     let ssh = directory.fake_ssh(

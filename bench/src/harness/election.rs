@@ -282,6 +282,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "long tier: too slow without optimization"]
     fn a_wider_range_of_timeouts_splits_fewer_votes() {
         let count_splits = |delay_fraction| {
             (0..400).filter(|seed| splits(5, 4, delay_fraction, *seed).unwrap()).count()

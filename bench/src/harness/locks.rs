@@ -243,6 +243,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long tier: too slow without optimization"]
     fn skewed_keys_cost_goodput_under_every_policy() {
         assert_skew_reduces_goodput::<TwoPhase>();
         assert_skew_reduces_goodput::<ThreePhase>();
@@ -250,6 +251,7 @@ mod tests {
 
     /// Two phases and their disk writes take little more than two delays.
     #[test]
+    #[ignore = "long tier: too slow without optimization"]
     fn clients_are_busy_from_the_start_and_pause_only_after_an_abort() {
         let initial_goodput = |seed| {
             let mut cluster = Contended::<TwoPhase>::new(LockPolicy::NoWait, 0.0, seed).unwrap();
@@ -261,6 +263,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long tier: too slow without optimization"]
     fn a_third_phase_holds_locks_longer() {
         let policy = LockPolicy::NoWait;
         let (two_phase, three_phase) =

@@ -98,6 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "long tier: too slow without optimization"]
     fn a_leader_waits_for_the_second_nearest() {
         let options = multipaxos::Options { elections: false, ..multipaxos::Options::default() };
         for (leader_site, name) in SITES.into_iter().enumerate() {

@@ -193,6 +193,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    #[ignore = "long tier: too slow without optimization"]
     async fn with_wait_die_coordinators_abort_rarely_and_take_turns() {
         let (mut two_phase_options, mut three_phase_options) =
             <(twophase::Options, threephase::Options)>::default();
@@ -211,6 +212,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    #[ignore = "long tier: too slow without optimization"]
     async fn only_clients_that_never_pause_livelock() {
         let options = || twophase::Options { coordinator: None, ..twophase::Options::default() };
         let (commit_count, abort_count, _) = contend::<twophase::TwoPhase>(options(), false).await;

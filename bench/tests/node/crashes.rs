@@ -100,6 +100,7 @@ pub(crate) fn check_sync_mode<P: NodeProtocol, A: Application<P>>(
 }
 
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn raft_survives_every_crash_and_compacts() {
     check_crashes_and_compaction::<raft::Raft, CommandList>(raft::Options {
         keep_bytes: 0,
@@ -108,6 +109,7 @@ fn raft_survives_every_crash_and_compacts() {
 }
 
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn multipaxos_survives_every_crash_and_compacts() {
     check_crashes_and_compaction::<multipaxos::MultiPaxos, CommandList>(multipaxos::Options {
         keep_bytes: 0,
@@ -116,11 +118,13 @@ fn multipaxos_survives_every_crash_and_compacts() {
 }
 
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn paxos_survives_every_crash_and_compacts() {
     check_crashes_and_compaction::<paxos::Paxos, Register>(paxos::Options::default());
 }
 
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn twophase_survives_every_crash_and_compacts() {
     check_crashes_and_compaction::<twophase::TwoPhase, Ledger>(twophase::Options {
         reclaim_step: 2,
@@ -129,6 +133,7 @@ fn twophase_survives_every_crash_and_compacts() {
 }
 
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn threephase_survives_every_crash_and_compacts() {
     let mode = threephase::Mode::Quorum;
     check_crashes_and_compaction::<threephase::ThreePhase, Ledger>(threephase::Options {

@@ -319,7 +319,12 @@ fn a_received_snapshot_holds_up_nothing<P: Log>() {
     }
 }
 
-for_both_logs!(a_snapshot_of_500_mb_holds_up_nothing, a_received_snapshot_holds_up_nothing);
+for_both_logs!(
+    #[ignore = "long tier: too slow without optimization"]
+    a_snapshot_of_500_mb_holds_up_nothing,
+    #[ignore = "long tier: too slow without optimization"]
+    a_received_snapshot_holds_up_nothing
+);
 
 fn check_checkpoint<P: Commit>() {
     for is_synchronous in [false, true] {
@@ -333,11 +338,13 @@ fn check_checkpoint<P: Commit>() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_checkpoint_of_twophase_holds_up_nothing() {
     check_checkpoint::<twophase::TwoPhase>();
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_checkpoint_of_threephase_holds_up_nothing() {
     check_checkpoint::<threephase::ThreePhase>();
 }

@@ -303,6 +303,7 @@ for_both_logs!(
     a_leadership_transfer_returns_its_token,
     overlapping_changes_each_end_once,
     a_membership_change_returns_its_token,
+    #[ignore = "long tier: exhaustive search"]
     a_lost_store_is_replaced_despite_any_crash,
     a_committed_change_survives_the_loss_of_the_leader,
     a_wiped_node_completes_no_quorum,

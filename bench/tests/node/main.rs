@@ -2,13 +2,15 @@
 #![allow(clippy::unwrap_used)]
 
 macro_rules! for_both_logs {
-    ($($test:ident),*) => {$(
+    ($($(#[$attribute:meta])* $test:ident),*) => {$(
         mod $test {
             #[test]
+            $(#[$attribute])*
             fn raft() {
                 super::$test::<raft::Raft>();
             }
             #[test]
+            $(#[$attribute])*
             fn multipaxos() {
                 super::$test::<multipaxos::MultiPaxos>();
             }

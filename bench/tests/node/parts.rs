@@ -130,6 +130,7 @@ fn check_mixed_checkpoints<P: Commit>() {
 }
 
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn large_and_small_checkpoints_survive_every_crash() {
     check_mixed_checkpoints::<twophase::TwoPhase>();
     check_mixed_checkpoints::<threephase::ThreePhase>();
@@ -151,6 +152,7 @@ fn check_store_shrinks<P: Commit>() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn an_old_checkpoint_does_not_keep_the_store_from_shrinking() {
     check_store_shrinks::<twophase::TwoPhase>();
     check_store_shrinks::<threephase::ThreePhase>();

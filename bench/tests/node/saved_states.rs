@@ -90,6 +90,7 @@ for_both_logs!(
 );
 
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn a_snapshot_of_several_blocks_survives_every_crash() {
     let state = Bytes::from(vec![7; 17 << 20]);
     for offset in 0.. {

@@ -89,6 +89,7 @@ fn a_state_that_is_ahead_is_saved_after_the_replay<P: Log>() {
 }
 
 for_both_logs!(
+    #[ignore = "long tier: exhaustive search"]
     a_state_on_disk_survives_every_crash,
     a_state_that_is_ahead_is_saved_after_the_replay
 );

@@ -8,6 +8,7 @@ use raft::{
 use std::cell::Cell;
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn the_built_in_stores_conform() {
     check_store(|| Ok(MemoryStore::new()), Ok).unwrap();
     let (root, store_count) = (tempfile::tempdir().unwrap(), Cell::new(0));
@@ -124,6 +125,7 @@ impl Store for BrokenStore {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn broken_stores_do_not_conform() {
     use StoreViolation::{Altered, Id, Lost, NeverShrinks, Order};
     let check = |bug| check_store(|| Ok(BrokenStore(MemoryStore::new(), bug)), Ok);

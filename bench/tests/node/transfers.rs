@@ -328,6 +328,7 @@ fn an_invalid_offer_is_counted_and_dropped<P: Log>() {
 for_both_logs!(
     an_invalid_offer_is_counted_and_dropped,
     a_peer_that_cannot_pull_snapshots_is_refused,
+    #[ignore = "long tier: too slow without optimization"]
     a_snapshot_arrives_at_the_speed_of_the_link,
     a_snapshot_arrives_although_its_chunks_delay_heartbeats,
     a_transfer_resumes_after_a_broken_connection,

@@ -18,6 +18,7 @@ fn is_blocked(cell: &Cell) -> bool {
 /// TH-15: the same crashes for all protocols. The table is exact, so any difference means that a
 /// protocol has changed.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn th15_the_killed_coordinator_table_matches_the_expected_file() {
     let rows = rows().expect("every run gets to its step");
     let table = render(&rows);
@@ -27,6 +28,7 @@ fn th15_the_killed_coordinator_table_matches_the_expected_file() {
 
 /// \[Skeen81\]: between the vote and the outcome two-phase commit cannot end without its coordinator.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn two_phase_commit_blocks_and_stays_atomic() {
     let connected_cells = protocol_results(0, false);
     assert_eq!(connected_cells.iter().filter(|cell| is_blocked(cell)).count(), 3);
@@ -37,6 +39,7 @@ fn two_phase_commit_blocks_and_stays_atomic() {
 /// \[Skeen81\]: crashes alone do not block three-phase commit. \[SkeenStonebraker83\]: a network
 /// partition makes it diverge.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn classic_three_phase_commit_never_blocks_and_diverges_under_a_partition() {
     let (connected_cells, partitioned_cells) =
         (protocol_results(1, false), protocol_results(1, true));
@@ -47,6 +50,7 @@ fn classic_three_phase_commit_never_blocks_and_diverges_under_a_partition() {
 
 /// \[KeidarDolev98\]: nodes in a quorum finish, and no two nodes diverge.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn quorum_mode_blocks_the_minority_alone() {
     let (connected_cells, partitioned_cells) =
         (protocol_results(2, false), protocol_results(2, true));
@@ -59,6 +63,7 @@ fn quorum_mode_blocks_the_minority_alone() {
 /// A replicated coordinator is back as soon as its group has a leader: within two elections. Decisions made
 /// before stay valid.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_replicated_coordinator_blocks_only_nodes_that_its_group_cannot_reach() {
     let (connected_cells, partitioned_cells) =
         (protocol_results(3, false), protocol_results(3, true));

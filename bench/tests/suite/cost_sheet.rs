@@ -12,6 +12,7 @@ const BEGIN_MARKER: &str = "<!-- cost sheet -->\n";
 const END_MARKER: &str = "<!-- end of the cost sheet -->\n";
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn readme_cost_sheet_matches_the_simulator() {
     let readme_path = concat!(env!("CARGO_MANIFEST_DIR"), "/../README.md");
     let text = fs::read_to_string(readme_path).unwrap();
@@ -31,6 +32,7 @@ fn readme_cost_sheet_matches_the_simulator() {
 
 /// Replication makes a transaction more expensive, and lets it outlive its coordinator.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn shards_cost_more_than_plain_two_phase_commit_and_block_for_an_election_only() {
     let rows = shards::rows().unwrap();
     println!("{}", shards::render(&rows));

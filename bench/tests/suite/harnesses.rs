@@ -12,6 +12,7 @@ use consensus_core::{Contract, runtime::Runnable};
 
 /// In the steady state no command waits for a timer, so the in-memory harness measures only CPU work.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn in_memory_every_node_decides_without_a_timer() {
     struct AlgorithmChecker;
     impl Visitor for AlgorithmChecker {
@@ -38,6 +39,7 @@ fn in_memory_every_node_decides_without_a_timer() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn in_process_every_client_gets_a_response() {
     struct AlgorithmChecker;
     impl Visitor for AlgorithmChecker {
@@ -54,6 +56,7 @@ fn in_process_every_client_gets_a_response() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn on_real_endpoints_and_disks_a_client_gets_a_response() {
     struct AlgorithmChecker;
     impl Visitor for AlgorithmChecker {

@@ -109,6 +109,7 @@ async fn assert_linearizable<A: Runnable>(placement: Placement) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "long tier: too slow without optimization"]
 async fn paxos_is_linearizable() {
     assert_linearizable::<paxos::Paxos>(Placement::Together).await;
     assert_linearizable::<paxos::Paxos>(Placement::Apart).await;
@@ -127,6 +128,7 @@ async fn multipaxos_is_linearizable() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn paxos_and_raft_are_linearizable_on_several_threads() {
     assert_linearizable::<paxos::Paxos>(Placement::Together).await;
     assert_linearizable::<raft::Raft>(Placement::Apart).await;

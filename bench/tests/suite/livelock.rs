@@ -15,6 +15,7 @@ const CUTOFF_DELAYS: u64 = 250;
 /// Each proposer's prepare arrives between the prepare and the accept of the one before: an endless cycle of
 /// four delays.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn three_proposers_in_step_never_decide() {
     let start_times = [Duration::ZERO, D * 4 / 3, D * 8 / 3];
     for node_count in [5, 7, 9] {
@@ -45,6 +46,7 @@ fn run_duels(policy: Policy, proposer_count: usize, seed_count: u64) -> (u64, f6
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn more_proposers_are_worse_without_a_back_off_and_exponential_back_off_always_decides() {
     const SEEDS: u64 = 30;
     println!(

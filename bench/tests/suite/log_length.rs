@@ -174,6 +174,7 @@ where
 
 /// An idle leader writes a record now and then, to notice a disk that hangs.
 #[tokio::test(start_paused = true)]
+#[ignore = "long tier: too slow without optimization"]
 async fn an_idle_leader_does_not_fill_its_disk() {
     let stats = run_for::<Raft>(60, 0, 1 << 10, 1 << 30).await;
     assert!(
@@ -184,6 +185,7 @@ async fn an_idle_leader_does_not_fill_its_disk() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "long tier: too slow without optimization"]
 async fn short_commands_do_not_fill_the_disk_before_the_next_snapshot() {
     let raft_stats = run_for::<Raft>(20, 10, 1 << 10, 1 << 30).await;
     let multipaxos_stats = run_for::<MultiPaxos>(20, 10, 1 << 10, 1 << 30).await;
@@ -197,6 +199,7 @@ async fn short_commands_do_not_fill_the_disk_before_the_next_snapshot() {
 
 /// Otherwise the whole state would be rewritten every few segments.
 #[tokio::test(start_paused = true)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_state_larger_than_the_log_is_not_snapshotted_to_reclaim_space() {
     let large_state_bytes = (20 * SECTORS_PER_SEGMENT * SECTOR_BYTES) as u64;
     let stats = run_for::<Raft>(20, 10, large_state_bytes, 1 << 30).await;
@@ -205,6 +208,7 @@ async fn a_state_larger_than_the_log_is_not_snapshotted_to_reclaim_space() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "long tier: too slow without optimization"]
 async fn no_snapshot_is_taken_when_snapshots_are_disabled() {
     let stats = run_for::<Raft>(20, 10, 1 << 10, 0).await;
     assert_eq!(stats.snapshot_count, 0, "{stats:?}");

@@ -98,6 +98,7 @@ async fn multipaxos_serves_on_links_of_any_length() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "long tier: too slow without optimization"]
 async fn raft_serves_on_links_of_any_length() {
     serves_on_links_of_any_length::<raft::Raft>(1).await;
 }
@@ -241,6 +242,7 @@ async fn assert_leader_is_stable<A: Runnable>(distances: &Distances, node_count:
 /// have a short one to the third, as happens with routes on the internet. Their nodes stretch
 /// timeouts by different factors.
 #[tokio::test(start_paused = true)]
+#[ignore = "long tier: too slow without optimization"]
 async fn nodes_at_different_distances_keep_one_leader() {
     let one_far_node = Distances::new(ms(300));
     one_far_node.set(NodeId(1), NodeId(2), Some(ms(1)));
@@ -253,6 +255,7 @@ async fn nodes_at_different_distances_keep_one_leader() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "long tier: too slow without optimization"]
 async fn five_regions_keep_one_leader() {
     let distances = Distances::new(ms(1));
     for a in 0..5 {
@@ -319,6 +322,7 @@ async fn assert_adapts_to_latency_changes<A: Runnable>() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_sudden_change_of_the_links_ends_in_one_election() {
     assert_adapts_to_latency_changes::<raft::Raft>().await;
     assert_adapts_to_latency_changes::<multipaxos::MultiPaxos>().await;

@@ -288,6 +288,7 @@ thread_local! {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn x10_no_message_of_a_member_makes_a_node_panic() {
     let mut member = MaliciousMember::default();
     // Otherwise hundreds of expected panics would hide everything else. The hook is shared by all

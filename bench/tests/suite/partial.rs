@@ -16,6 +16,7 @@ fn print_row(shape: Shape, name: &str, verdict: Verdict) {
 /// Multi-Paxos recovers within four election timeouts in all three cases, and its leader
 /// stabilizes. Raft's results, with and without its two remedies, are printed.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn multipaxos_continues_in_every_case_of_partial_connectivity() {
     println!("{:<21} {:<38} {:>9} {:>7}", "shape", "algorithm", "progress", "leaders");
     let options = multipaxos::Options::default();
@@ -37,6 +38,7 @@ fn multipaxos_continues_in_every_case_of_partial_connectivity() {
 
 /// The leader still reaches a majority, so a command takes a round trip.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn the_end_of_a_chain_commits_after_two_delays() {
     let options = multipaxos::Options::default();
     let multipaxos_verdict =

@@ -7,7 +7,7 @@ use bench::{
 };
 use consensus_core::{
     runtime::Runnable,
-    sim::{Outcome, Settings, simulate_nodes, suite::scaled},
+    sim::{Outcome, Settings, simulate_nodes, suite::tier_seeds},
 };
 use multipaxos::MultiPaxos;
 use paxos::Paxos;
@@ -24,7 +24,8 @@ const RULES: [&str; 5] = [
 ];
 
 fn check_seeds(run: fn(u64, &Settings) -> Outcome) {
-    let seeds = std::env::var("PROGRESS_SEEDS").unwrap_or_else(|_| format!("0..{}", scaled(100)));
+    let seeds =
+        std::env::var("PROGRESS_SEEDS").unwrap_or_else(|_| format!("{:?}", tier_seeds(0..100)));
     let (first_seed, end) = seeds.split_once("..").expect("PROGRESS_SEEDS is FIRST..END");
     let mut failures = Vec::new();
     for seed in first_seed.parse().expect("a seed")..end.parse().expect("a seed") {
@@ -81,6 +82,7 @@ fn a_quiesced_follower_catches_up_after_a_transfer_that_it_missed() {
 
 /// Regression: followers left the leader out of their timeouts, because its full links made it the slowest voter.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn groups_that_share_a_full_link_keep_their_leaders() {
     let settings = Settings::default();
     let outcome = simulate_under_pressure::<MultiPaxos>(91_000_005, &settings, Some(4), &|_| {});
@@ -89,6 +91,7 @@ fn groups_that_share_a_full_link_keep_their_leaders() {
 
 /// Regression: a candidate with a busy link and its rival preempted each other for good.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_duel_of_candidates_with_unequal_links_ends() {
     for run in [one_group::<MultiPaxos>, simulate_nodes::<MultiPaxos>] {
         assert_eq!(run(9_105_608, &Settings::default()).violation, None);
@@ -97,12 +100,14 @@ fn a_duel_of_candidates_with_unequal_links_ends() {
 
 /// Regression: relayed probes overtook the direct ones, and one neighbor got the work of two distant machines.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn work_that_delays_a_probe_is_not_relayed() {
     assert_eq!(one_group::<OverRaft>(9_205_585, &Settings::default()).violation, None);
 }
 
 /// In these seeds, a near leader succeeds a distant one, which speeds up heartbeats and tests of the disk.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn faster_heartbeats_under_a_nearer_leader_count_as_rest() {
     assert_eq!(one_group::<MultiPaxos>(9_105_435, &Settings::default()).violation, None);
     assert_eq!(three_groups::<Raft>(9_310_297, &Settings::default()).violation, None);
@@ -118,6 +123,7 @@ fn large_work_for_an_unreachable_participant_is_aborted_in_time() {
 
 /// Regression: a distant follower got one evicted entry per round trip.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn evicted_entries_are_fetched_in_whole_pages() {
     assert_eq!(one_group::<MultiPaxos>(9_714_003, &Settings::default()).violation, None);
 }

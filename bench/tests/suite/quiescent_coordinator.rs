@@ -8,7 +8,7 @@ use consensus_core::{
         RunOptions,
         measure::{Idle, Laboratory},
         simulate,
-        suite::scaled,
+        suite::tier_seeds,
     },
 };
 use raft::Raft;
@@ -23,6 +23,7 @@ fn measure_idle_cost(allow_quiescence: Option<fn(&mut OverRaft)>) -> Idle {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn an_idle_coordinator_costs_next_to_nothing() {
     let (awake_cost, quiescent_cost) =
         (measure_idle_cost(None), measure_idle_cost(Some(|machine| machine.may_rest(10))));
@@ -35,7 +36,7 @@ fn an_idle_coordinator_costs_next_to_nothing() {
 
 /// Under all faults of the simulator.
 fn check_all_properties<A: Algorithm>() {
-    for seed in 0..scaled(50) {
+    for seed in tier_seeds(0..50) {
         let allow_quiescence: fn(&mut A) = match seed % 2 {
             0 => |machine| machine.may_rest(0),
             _ => |machine| machine.may_rest(2),

@@ -475,6 +475,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long tier: too slow without optimization"]
     fn commands_queries_and_snapshots_keep_their_values() {
         let mut replica = Typed(Store::default());
         for number in 0..100 {

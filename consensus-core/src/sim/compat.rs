@@ -281,3 +281,17 @@ pub fn hold_with_operator(
         |(outcome, operated)| (Some(OperatorTasks::All), RunReport { outcome, operated });
     check_reports(&mut seeds.into_iter().map(run_seed).map(to_report)).operated
 }
+
+/// Scales a number of seeds, or a total that those seeds must reach, by the environment variable
+/// `TEST_SEED_PERCENT`. Without the variable, returns `full_count`.
+#[doc(hidden)]
+#[deprecated(since = "0.1.6", note = "use `tier_seeds`")]
+#[must_use]
+pub fn scaled(full_count: u64) -> u64 {
+    let Ok(text) = std::env::var("TEST_SEED_PERCENT") else {
+        return full_count;
+    };
+    let percent: std::num::NonZeroU64 =
+        text.parse().expect("TEST_SEED_PERCENT must be a whole number above 0");
+    (full_count * percent.get()).div_ceil(100)
+}

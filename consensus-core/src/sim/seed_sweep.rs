@@ -2,7 +2,7 @@
 
 use super::{
     OperatorTasks, Outcome, RunOptions, RunReport, Settings, replay, run, run::draw_options,
-    run_with, simulate,
+    run_with, simulate, suite::is_long_tier,
 };
 use crate::{Algorithm, Members, NodeId};
 use alloc::{format, string::String, vec::Vec};
@@ -13,7 +13,8 @@ use std::println;
 /// operations, snapshots, faults and checks. Also prints the sum, to show the test's coverage.
 ///
 /// # Panics
-/// On a violation, with how to replay its seed. Also if a property was never checked.
+/// On a violation, with how to replay its seed. In the [long tier](is_long_tier), also if a
+/// property was never checked.
 pub fn hold<A: Algorithm>(
     seeds: Range<u64>,
     settings: &Settings,
@@ -37,8 +38,10 @@ pub fn hold<A: Algorithm>(
         total_outcome.faults,
         total_outcome.checks
     );
-    for (property, count) in &total_outcome.checks {
-        assert!(*count > 0, "never checked: {property}");
+    if is_long_tier() {
+        for (property, count) in &total_outcome.checks {
+            assert!(*count > 0, "never checked: {property}");
+        }
     }
     total_outcome
 }
@@ -47,9 +50,10 @@ pub fn hold<A: Algorithm>(
 /// Returns and prints the sum of the reports.
 ///
 /// # Panics
-/// On the first violation, with its seed. Also if the seeds have tested too little: an operator who
-/// only replaces nodes or disks must complete each procedure more than once per three seeds, and
-/// with [all tasks](OperatorTasks::All) at most one seed in ten may lose its quorum.
+/// On the first violation, with its seed. In the [long tier](is_long_tier), also if the seeds have
+/// tested too little: an operator who only replaces nodes or disks must complete each procedure more
+/// than once per three seeds, and with [all tasks](OperatorTasks::All) at most one seed in ten may
+/// lose its quorum.
 pub fn simulate_seeds<'a, A: Algorithm + 'a>(
     seeds: impl IntoIterator<Item = u64>,
     options_for_seed: impl Fn(u64) -> RunOptions<'a, A>,
@@ -79,6 +83,9 @@ pub(super) fn check_reports(
     }
     let (seed_count, operator_counts) = (tasks_per_seed.len() as u64, &total_report.operated);
     println!("{seed_count} seeds: {:?}, {operator_counts:?}", total_report.outcome.checks);
+    if !is_long_tier() {
+        return total_report;
+    }
     tasks_per_seed.dedup();
     for tasks in tasks_per_seed.into_iter().flatten() {
         let has_enough_coverage = match tasks {
@@ -171,8 +178,11 @@ impl Outcome {
     /// more than `operations_threshold` operations completed.
     ///
     /// # Panics
-    /// If either count is too low.
+    /// In the [long tier](is_long_tier), if either count is too low.
     pub fn assert_busy(&self, fault_kinds_min: usize, operations_threshold: u64) {
+        if !is_long_tier() {
+            return;
+        }
         assert!(
             self.faults.len() >= fault_kinds_min,
             "too few kinds of fault were injected: {:?}",

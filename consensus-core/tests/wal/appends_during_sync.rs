@@ -36,6 +36,7 @@ impl Completion for OrderRecorder {
 
 /// A leader whose own record waits too long steps down.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_record_does_not_wait_for_the_bulk_writes_of_another_group() {
     let disk = formatted_disk();
     let recorder = OrderRecorder::default();

@@ -41,6 +41,7 @@ fn records() -> Vec<(u64, Vec<u8>)> {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn direct_and_buffered_writes_produce_identical_logs() {
     // Neither length is a whole number of blocks; the zeros of the second take several writes.
     for (segment_bytes, zero_ahead) in [(100_000, 0), ((16 << 20) + 512, 5 << 20)] {
@@ -113,6 +114,7 @@ fn a_device_error_fails_the_log() {
 
 /// A backup tool or `cargo xtask wal` leaves pages in the cache that the log then writes past.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_real_log_that_is_read_while_it_is_written_opens_whole() {
     let directory = TempDir::new().unwrap();
     format(directory.path(), IDENTITY).unwrap();
@@ -130,6 +132,7 @@ fn a_real_log_that_is_read_while_it_is_written_opens_whole() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_snapshot_is_the_same_file_as_without_direct_writes() {
     let all_chunks: Vec<Bytes> = records().into_iter().map(|(_, bytes)| bytes.into()).collect();
     for chunks in [&all_chunks[..0], &all_chunks[..9], &all_chunks[..]] {

@@ -116,6 +116,7 @@ const WRITE_PATH_OPERATIONS: [Operation; 8] = [
 /// stops with an error; nothing is acknowledged from then on; the next start has everything acknowledged
 /// before.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn st_15_an_error_of_the_device_at_any_call_loses_nothing_acknowledged() {
     let (mut coverage, mut image_count) = (Coverage::default(), 0);
     for nth_call in 1.. {
@@ -159,6 +160,7 @@ fn st_15_an_error_of_the_device_at_any_call_loses_nothing_acknowledged() {
 
 /// A signal interrupts the nth call of a node's whole life, from the formatting on, without any effect.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn an_interrupted_call_is_retried_transparently() {
     let mut coverage = Coverage::default();
     for nth_call in 1.. {
@@ -199,6 +201,7 @@ fn an_interrupted_call_is_retried_transparently() {
 /// acknowledged early or lost, and the node resumes without stopping. Only a sync that fails on a
 /// full disk is an error, because it is unknown which bytes it wrote.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn st_14_a_disk_that_fills_up_at_any_call_continues_when_there_is_room() {
     let (mut coverage, mut image_count, mut was_full_at_start) = (Coverage::default(), 0, false);
     for nth_call in 1.. {

@@ -42,6 +42,7 @@ fn no_crash_loses_an_acknowledged_record() {
 
 /// The same, over several changes of segment and a release that deletes all but the last.
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn st_09_no_crash_during_a_change_of_segment_loses_an_acknowledged_record() {
     let disk = formatted_disk();
     let reports = Reports::default();
@@ -129,6 +130,7 @@ fn assert_records(
 /// Cut at every length (S1): complete groups are kept, the rest is reported and cut once. A cut beyond the
 /// last group loses nothing.
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn st_01_a_file_cut_at_any_byte_is_torn_and_never_more() {
     let image = crashed_log();
     let file = segment_path(1);
@@ -181,6 +183,7 @@ fn a_stopped_log_that_is_cut_does_not_open() {
 
 /// Every single flipped bit and every inverted byte of every file (S3, S4, S7).
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn a_flipped_bit_is_detected_or_harmless() {
     let mut case_count = 0;
     for (image, sealed_record_count) in [(stopped_log(), 3), (crashed_log(), 2)] {

@@ -24,6 +24,7 @@ use consensus_core::{
 /// and the power fails a second time at every step of that, keeping any subset of the unsynced
 /// writes. No acknowledged record is lost, before the first crash or after.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn st_02_a_second_crash_while_a_torn_tail_is_cut_loses_nothing() {
     let disk = formatted_disk();
     let (mut opened, reports) = open(&disk);
@@ -65,6 +66,7 @@ fn crash_again(image: &FaultyDisk, acknowledged_lsn: u64) -> u64 {
 /// Every record reported as durable survives. This includes records that fill their segment
 /// exactly, so that recovery truncates nothing.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn p2_a_kill_and_then_a_loss_of_power_lose_nothing_that_was_acknowledged() {
     let small_payload = |lsn: u64| payload(lsn);
     let segment_filling_payload = |lsn: u64| vec![lsn as u8; 1500 + 512 * (lsn as usize % 2)];

@@ -3,7 +3,10 @@
 use bytes::Bytes;
 use consensus_core::{
     Index, NodeId, StateMachine,
-    sim::{MachineTest, may_crash},
+    sim::{
+        MachineTest, may_crash,
+        suite::{is_long_tier, tier_seeds},
+    },
 };
 use multipaxos::MultiPaxos;
 use std::{
@@ -75,8 +78,13 @@ fn replicas_on_disk_agree_when_checkpoints_truncate_their_logs() {
         }
     };
     let test = MachineTest::on_disk(new_ledger_factory, |rng| vec![rng.below(256) as u8; 3]);
-    let totals = test.hold::<MultiPaxos>(0..100);
+    let totals = test.hold::<MultiPaxos>(tier_seeds(0..100));
     let (sync_count, (_, snapshots_received)) = (sync_count.get(), totals.snapshots);
     println!("{sync_count} syncs, {:?}, {:?}", totals.snapshots, totals.checks);
-    assert!(sync_count > 1_000 && snapshots_received > 10, "{sync_count}, {snapshots_received}");
+    if is_long_tier() {
+        assert!(
+            sync_count > 1_000 && snapshots_received > 10,
+            "{sync_count}, {snapshots_received}"
+        );
+    }
 }

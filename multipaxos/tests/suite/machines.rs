@@ -3,7 +3,10 @@
 use bytes::Bytes;
 use consensus_core::{
     Index, StateMachine,
-    sim::{Chance, MachineTest, run_machine},
+    sim::{
+        Chance, MachineTest, run_machine,
+        suite::{is_long_tier, tier_seeds},
+    },
 };
 use multipaxos::MultiPaxos;
 use std::iter;
@@ -47,10 +50,12 @@ fn random_command(rng: &mut Chance) -> Vec<u8> {
 
 #[test]
 fn a_correct_state_machine_passes_forty_seeds() {
-    let totals = run_machine::<MultiPaxos, RecentCommands>(0..40, random_command);
+    let totals = run_machine::<MultiPaxos, RecentCommands>(tier_seeds(0..40), random_command);
     println!("{} events, {:?}, {:?}", totals.events, totals.snapshots, totals.checks);
-    assert!(totals.snapshots.0 > 20, "{:?}", totals.snapshots);
-    assert!(totals.checks["replicas have the same state"] > 1_000);
+    if is_long_tier() {
+        assert!(totals.snapshots.0 > 20, "{:?}", totals.snapshots);
+        assert!(totals.checks["replicas have the same state"] > 1_000);
+    }
 }
 
 #[test]

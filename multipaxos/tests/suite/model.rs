@@ -66,6 +66,7 @@ const NARROW_BOUNDS: Bounds =
     Bounds { crashes: 0, alarms: 0, reclaims: 0, messages: 2, repeats: 0, transitions: 3_000_000 };
 
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn two_leaders_agree() {
     let report = explore(&without_elections(), NARROW_BOUNDS, &competing_requests());
     report.assert_complete("two leaders", 10_000, &[]);
@@ -95,12 +96,14 @@ fn explore_with_two_blank_disks(make_disk: fn(DiskId) -> OwnDisk) -> Exploration
 }
 
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn blank_disks_complete_no_quorum() {
     explore_with_two_blank_disks(OwnDisk::replacement).assert_complete("two blank disks", 20, &[]);
     assert!(explore_with_two_blank_disks(OwnDisk::initial).counterexample.is_some());
 }
 
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn two_leaders_agree_through_a_crash() {
     let bounds = Bounds { crashes: 1, ..NARROW_BOUNDS };
     let report = explore(&without_elections(), bounds, &competing_requests());
@@ -108,6 +111,7 @@ fn two_leaders_agree_through_a_crash() {
 }
 
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn two_leaders_agree_although_a_log_is_rewritten_before_a_crash() {
     let bounds = Bounds { crashes: 1, reclaims: 1, ..NARROW_BOUNDS };
     let requests = [vec![campaign_request(1), propose_request(b"x")], vec![campaign_request(2)]];

@@ -6,7 +6,7 @@ use consensus_core::{
     fault::FaultKind,
     log::Commands,
     model::{Bounds, Exploration, State, World as Model},
-    sim::{OperatorTasks, Outcome, RunOptions, Settings, simulate, suite::scaled},
+    sim::{OperatorTasks, Outcome, RunOptions, Settings, simulate, suite::tier_seeds},
 };
 use multipaxos::{MultiPaxos, Options, Role};
 
@@ -47,6 +47,7 @@ fn explore(precondition: fn(&State<MultiPaxos>) -> bool, reports_max: u8) -> Exp
 }
 
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn no_order_of_reports_and_messages_leaves_a_quiescing_group_without_a_leader() {
     explore(|state| survivors_have_leader(state, None), 2).assert_complete(
         "going to rest",
@@ -56,6 +57,7 @@ fn no_order_of_reports_and_messages_leaves_a_quiescing_group_without_a_leader() 
 }
 
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn no_order_of_reports_and_messages_leaves_a_group_stuck_quiescent() {
     explore(all_are_quiescent, 1).assert_complete("waking", 10_000, &[]);
 }
@@ -63,7 +65,7 @@ fn no_order_of_reports_and_messages_leaves_a_group_stuck_quiescent() {
 #[test]
 fn groups_that_fail_together_with_their_machines_keep_every_guarantee() {
     let mut totals = Outcome::default();
-    for seed in 0..40 {
+    for seed in tier_seeds(0..40) {
         let outcome = simulate::<MultiPaxos>(seed, RunOptions::default().with_groups(4)).outcome;
         assert_eq!(outcome.violation, None, "seed {seed}: {}", outcome.drawn);
         totals.add(&outcome);
@@ -73,6 +75,7 @@ fn groups_that_fail_together_with_their_machines_keep_every_guarantee() {
 
 /// In this seed, the clients of one group pause for seconds between operations.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn the_pauses_of_clients_are_not_a_lack_of_progress() {
     let options = RunOptions::default().with_groups(3).with_operator(OperatorTasks::All);
     assert_eq!(simulate::<MultiPaxos>(9_200_195, options).outcome.violation, None);
@@ -83,7 +86,7 @@ fn the_pauses_of_clients_are_not_a_lack_of_progress() {
 fn a_quiescent_leader_whose_disk_is_full_hands_over() {
     let settings =
         Settings { faults: vec![FaultKind::Enospc], operations: 8, ..Settings::default() };
-    for seed in 0..scaled(60) {
+    for seed in tier_seeds(0..60) {
         let outcome =
             simulate::<MultiPaxos>(seed, RunOptions::new(&settings).with_groups(4)).outcome;
         assert_eq!(outcome.violation, None, "seed {seed}");

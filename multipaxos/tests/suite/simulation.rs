@@ -3,7 +3,10 @@
 use consensus_core::{
     fault::FaultKind,
     service::Churn,
-    sim::{Outcome, Settings, hold, run_with, suite::scaled},
+    sim::{
+        Outcome, Settings, hold, run_with,
+        suite::{is_long_tier, tier_seeds},
+    },
 };
 use multipaxos::MultiPaxos;
 use std::time::Duration;
@@ -44,8 +47,8 @@ fn tune_for_lost_disks(options: &mut multipaxos::Options, may_quiesce: bool) {
 }
 
 consensus_core::contract_tests! { replicated_log for MultiPaxos:
-    nodes_may_be_replaced_under_faults(0..scaled(300), 10_080..10_100, tune_for_operator);
-    nodes_may_lose_their_disks_and_be_readmitted_under_faults(0..scaled(100), tune_for_lost_disks);
+    nodes_may_be_replaced_under_faults(tier_seeds(0..300), tier_seeds(10_080..10_100), tune_for_operator);
+    nodes_may_lose_their_disks_and_be_readmitted_under_faults(tier_seeds(0..100), tune_for_lost_disks);
 }
 
 /// A leader without a quorum notices within three and a half rounds, and others campaign after two.
@@ -71,14 +74,16 @@ fn reads_from_a_lease_are_fresh_while_clocks_are_off() {
         ..Settings::default()
     };
     let mut skew_fault_count = 0;
-    for seed in 0..scaled(150) {
+    for seed in tier_seeds(0..150) {
         let configure_lease =
             |options: &mut multipaxos::Options| enable_lease(options, 4 + seed as u32 % 20);
         let outcome = run_with::<MultiPaxos>(seed, &settings, &configure_lease, None);
         assert!(outcome.violation.is_none(), "{}", replay_hint(&outcome));
         skew_fault_count += outcome.faults.get(&FaultKind::Skew).copied().unwrap_or(0);
     }
-    assert!(skew_fault_count > scaled(300), "few clocks were off: {skew_fault_count}");
+    if is_long_tier() {
+        assert!(skew_fault_count > 300, "few clocks were off: {skew_fault_count}");
+    }
 }
 
 #[cfg(feature = "faults")]

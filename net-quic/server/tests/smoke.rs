@@ -43,6 +43,7 @@ fn init(dir: &Path, args: &str, node_count: usize) -> String {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn the_printed_commands_start_a_cluster_that_survives_a_killed_node() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();

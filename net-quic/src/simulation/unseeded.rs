@@ -98,6 +98,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long tier: too slow without optimization"]
     fn a_panic_and_a_livelock_fail_a_run_without_the_hooks_of_tokio() {
         let failure = run_detached(async { panic!("in a detached task") }).unwrap_err();
         assert!(failure.to_string().contains("in a detached task"), "{failure}");

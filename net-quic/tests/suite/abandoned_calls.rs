@@ -79,6 +79,7 @@ fn pause_first_node(world: &World) {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_burst_of_expired_calls_does_not_delay_later_ones() {
     for size in [10_000, 100_000] {
         Simulation::new(1).check(async move |world| {

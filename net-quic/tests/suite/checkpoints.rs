@@ -177,11 +177,13 @@ async fn check_backup_and_blank_node<A: LogProtocol<Options: Send>>() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier: too slow without optimization"]
 async fn raft_copies_the_state_only_for_a_backup_or_a_blank_node() {
     check_backup_and_blank_node::<Raft>().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier: too slow without optimization"]
 async fn multipaxos_copies_the_state_only_for_a_backup_or_a_blank_node() {
     check_backup_and_blank_node::<MultiPaxos>().await;
 }
@@ -224,11 +226,13 @@ async fn check_recovery_with_state<A: LogProtocol<Options: Send>>() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier: too slow without optimization"]
 async fn raft_recovers_from_a_survivor_and_its_state() {
     check_recovery_with_state::<Raft>().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier: too slow without optimization"]
 async fn multipaxos_recovers_from_a_survivor_and_its_state() {
     check_recovery_with_state::<MultiPaxos>().await;
 }
@@ -263,6 +267,7 @@ async fn check_newest_state_is_recovered<A: LogProtocol<Options: Send>>() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_state_that_is_ahead_of_logs_without_a_checkpoint_is_recovered() {
     check_newest_state_is_recovered::<Raft>().await;
     check_newest_state_is_recovered::<MultiPaxos>().await;
@@ -271,6 +276,7 @@ async fn a_state_that_is_ahead_of_logs_without_a_checkpoint_is_recovered() {
 /// The records behind the damage may have overwritten the entries before it, so these must not be
 /// taken for the commands that the state has applied.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier: too slow without optimization"]
 async fn sessions_are_not_rebuilt_from_the_uncommitted_entries_of_a_damaged_log() {
     let (mut cluster, state) = start_with_truncated_log::<Raft>().await;
     let call = async |cluster: &ClusterDir, sequence| {
@@ -327,6 +333,7 @@ async fn increment_group(cluster: &ClusterDir, group: u32) -> Bytes {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier: too slow without optimization"]
 async fn every_group_of_a_host_is_recovered_with_its_own_state() {
     let (dir, addresses) = (tempfile::tempdir().unwrap(), free_addresses(1));
     let old_cluster = ClusterDir::open_or_create(&dir.path().join("old"), &addresses).unwrap();
@@ -374,6 +381,7 @@ async fn every_group_of_a_host_is_recovered_with_its_own_state() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_replica_that_was_removed_and_added_again_is_recovered_with_its_new_state() {
     let (dir, addresses) = (tempfile::tempdir().unwrap(), free_addresses(2));
     let cluster = ClusterDir::open_or_create(&dir.path().join("old"), &addresses).unwrap();

@@ -105,11 +105,13 @@ async fn check_diverged_leader_is_reported<A: LogProtocol<Options: Send>>() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier: too slow without optimization"]
 async fn an_operator_finds_a_diverged_raft_leader() {
     check_diverged_leader_is_reported::<Raft>().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier: too slow without optimization"]
 async fn an_operator_finds_a_diverged_multipaxos_leader() {
     check_diverged_leader_is_reported::<MultiPaxos>().await;
 }

@@ -55,6 +55,7 @@ fn a_client_survives_caller_runtimes_and_reports_shutdown_of_its_own_runtime() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn four_thousand_callers_share_one_connection_and_each_gets_its_own_response() {
     let ca = generate_ca();
     let node_1 = start_echo_node(&ca, 1);
@@ -172,6 +173,7 @@ async fn a_call_that_was_never_sent_is_definitely_not_executed() {
 
 /// All clients reconnect simultaneously after a node restarts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn concurrent_clients_are_all_served_though_few_may_connect_at_a_time() {
     let ca = generate_ca();
     let identity = ca.issue(Role::Node(NodeId(1))).unwrap();
@@ -222,6 +224,7 @@ async fn a_client_closes_a_connection_that_it_has_replaced() {
 
 /// The other nodes would only redirect the client, and all its other callers, back to this one.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn one_slow_call_does_not_cause_failover_from_a_responsive_node() {
     in_virtual_time(async {
         let ca = generate_ca();
@@ -420,6 +423,7 @@ impl Gateway for LargeResponses {
 /// A response above the frame limit arrives in parts on the same connection, interleaved with
 /// others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_response_of_any_length_arrives_and_hurts_no_other_caller() {
     let ca = generate_ca();
     let node_1 = node(&ca, 1, 1);

@@ -81,6 +81,7 @@ fn one_call_renews_all_certificates_in_a_directory() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_node_loads_renewed_certificates_however_it_is_started() {
     in_virtual_time(async {
         let cluster = TestDir::new(3);
@@ -122,6 +123,7 @@ fn an_existing_empty_directory_is_rejected_and_stays_empty() {
 }
 
 #[tokio::test]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_test_cluster_survives_a_stopped_leader_and_removes_its_directory() {
     let mut cluster = TestCluster::<Raft, _>::start(3, |_, _| CommandCounter::default()).await;
     let client = cluster.dir().client().unwrap();
@@ -222,6 +224,7 @@ async fn a_new_authority_renews_the_certificates_of_the_old_one_on_their_last_da
 
 /// Node 1 has custom settings, node 2 is a host, and an operator queries both.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn hosts_operators_and_nodes_with_other_settings_outlive_their_certificates() {
     in_virtual_time(async {
         let cluster = TestDir::new(2);

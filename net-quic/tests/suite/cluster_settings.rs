@@ -90,6 +90,7 @@ async fn check_leases_change_in_two_rounds<A: LogProtocol>(
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn raft_leases_are_compared_and_can_be_turned_on_node_by_node() {
     in_virtual_time(async {
         let options_with = |lease_percent| raft::Options {
@@ -102,6 +103,7 @@ fn raft_leases_are_compared_and_can_be_turned_on_node_by_node() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn multipaxos_leases_are_compared_and_can_be_turned_on_node_by_node() {
     in_virtual_time(async {
         let options_with = |lease_ms| multipaxos::Options {
@@ -134,6 +136,7 @@ async fn mismatched_quorum_sizes_are_reported_by_both_nodes() {
 
 /// Initial members on a host do not ask each other for the limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_replica_with_another_session_limit_is_cut_off_from_its_group_only() {
     let mut hosts = Hosts::start().await;
     hosts.start_groups([1]).await;
@@ -178,6 +181,7 @@ async fn two_reformatted_disks_serve_only_when_the_operator_has_named_all_disks(
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn the_election_timeout_changes_under_leases_without_losing_the_quorum() {
     in_virtual_time(async {
         let options_with = |lease_percent, election_timeout_ms| raft::Options {
@@ -209,6 +213,7 @@ fn the_election_timeout_changes_under_leases_without_losing_the_quorum() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_permanent_setting_cannot_change_even_on_all_nodes() {
     in_virtual_time(async {
         let options_with = |name, value| {
@@ -263,6 +268,7 @@ async fn change_timeouts_and_restart<A: LogProtocol>(old: A::Options, new: A::Op
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn timeouts_that_running_nodes_accept_survive_a_rolling_restart() {
     in_virtual_time(async {
         let timeouts = [500, 800].map(Duration::from_millis);

@@ -74,6 +74,7 @@ fn failure_message<const HAS_CHECKSUM: bool>(
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn assert_equal_states_detects_divergence_and_fields_missing_from_snapshots() {
     let check =
         async |cluster: TestCluster| cluster.assert_equal_states::<Typed<Store<false>>>().await;
@@ -87,6 +88,7 @@ fn assert_equal_states_detects_divergence_and_fields_missing_from_snapshots() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn converge_compares_the_states_or_says_that_it_cannot() {
     let check = async |cluster: TestCluster| {
         cluster.converge().await;

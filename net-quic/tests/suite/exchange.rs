@@ -27,6 +27,7 @@ async fn two_peers_exchange_messages_of_every_class() {
 }
 
 #[tokio::test]
+#[ignore = "long tier: too slow without optimization"]
 async fn messages_of_one_class_keep_their_order() {
     let ca = generate_ca();
     let (mut node_1, mut node_2) = (node(&ca, 1, 1), node(&ca, 2, 1));

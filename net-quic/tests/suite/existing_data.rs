@@ -113,11 +113,13 @@ async fn check_existing_data<A: LogProtocol>() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn existing_data_reaches_nodes_of_raft_that_join_later_and_survives_restarts() {
     check_existing_data::<Raft>().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn existing_data_reaches_nodes_of_multipaxos_that_join_later_and_survives_restarts() {
     check_existing_data::<MultiPaxos>().await;
 }

@@ -18,6 +18,7 @@ async fn start(cluster: &ClusterDir, node: u16) -> ReplicaNode<Raft> {
 
 /// The follower is needed for a quorum, so the leader sends it batches of the maximum size.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_needed_follower_catches_up_by_short_messages() {
     let cluster = TestDir::new(3);
     let (node_1, node_2) = (start(&cluster, 1).await, start(&cluster, 2).await);

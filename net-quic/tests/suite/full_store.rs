@@ -113,16 +113,19 @@ fn check_backup_after_elections<A: LogProtocol>() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_raft_store_that_is_filled_during_elections_can_be_backed_up() {
     check_backup_after_elections::<Raft>();
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_multipaxos_store_that_is_filled_during_elections_can_be_backed_up() {
     check_backup_after_elections::<MultiPaxos>();
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_large_command_is_rejected_only_if_no_compaction_makes_room_for_it() {
     Simulation::new(1).check(async |world| {
         let store = Store::start::<Raft>(&world, 1);
@@ -167,6 +170,7 @@ fn check_full_followers<A: LogProtocol>() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn full_followers_of_a_roomier_leader_allow_reads_and_resume_when_one_has_room() {
     check_full_followers::<Raft>();
     check_full_followers::<MultiPaxos>();

@@ -171,6 +171,7 @@ async fn a_crl_of_the_old_ca_revokes_no_certificate_of_the_new_ca() {
 /// NW-08: the CA is rotated under continuous load without a failed request. Afterwards a
 /// certificate of the old CA is rejected.
 #[tokio::test]
+#[ignore = "long tier: too slow without optimization"]
 async fn nw_08_rotation_under_load_fails_no_request() {
     let (old_ca, new_ca) = (generate_ca(), generate_ca());
     let both_roots = vec![old_ca.certificate().clone(), new_ca.certificate().clone()];
@@ -384,6 +385,7 @@ async fn x8_one_address_cannot_block_the_handshakes_of_others() {
 /// X6: idle connections are kept up to the limit and rejected above it. An existing client is still
 /// served.
 #[tokio::test]
+#[ignore = "long tier: too slow without optimization"]
 async fn idle_connections_are_bounded_and_disturb_no_client() {
     let ca = generate_ca();
     let mut settings = config(node_identity(&ca, 1), 1, 1);

@@ -37,6 +37,7 @@ async fn bootstrap(cluster: &ClusterDir, id: u16) -> ReplicaNode<Raft> {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_node_joins_though_the_state_transfer_outlasts_the_step_timeout() {
     in_virtual_time(async {
         let cluster = TestDir::new(3);
@@ -154,6 +155,7 @@ fn the_group_names_the_new_address_of_a_member_that_has_moved() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn an_interrupted_join_resumes_but_never_with_a_blank_disk() {
     in_virtual_time(async {
         let cluster = TestDir::new(3);

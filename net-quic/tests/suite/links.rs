@@ -274,6 +274,7 @@ async fn a_message_beyond_the_peers_limit_is_dropped_before_it_is_sent() {
 /// The bytes that a peer accepts without reading are the most that a long link carries per round
 /// trip. A leader may have 16 MiB in flight.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn flow_control_admits_the_bytes_that_a_leader_may_have_in_flight() {
     in_virtual_time(async {
         let ca = generate_ca();

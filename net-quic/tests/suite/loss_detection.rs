@@ -95,6 +95,7 @@ fn completed_writes(link: Link, value_bytes: usize) -> f64 {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn reordering_is_not_taken_for_loss() {
     let clean = completed_writes(Link::Clean, 4_000);
     let shares =
@@ -104,6 +105,7 @@ fn reordering_is_not_taken_for_loss() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn real_loss_is_repaired_quickly() {
     let clean = completed_writes(Link::Clean, 256);
     let share = completed_writes(Link::Lossy, 256) / clean;

@@ -8,6 +8,7 @@ use raft::Raft;
 use tokio::time::timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_node_reports_members_that_join_and_its_own_shutdown() {
     let (node_1, node_4) = (NodeId(1), NodeId(4));
     let mut cluster = TestCluster::<Raft, _>::start(3, |_, _| CommandHistory::default()).await;

@@ -223,6 +223,7 @@ fn a_directory_that_is_moved_after_a_stop_is_no_old_copy_but_its_source_becomes_
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn an_operator_can_accept_an_old_copy() {
     in_virtual_time(async {
         let mut nodes = Nodes::new().await;
@@ -251,6 +252,7 @@ fn an_operator_can_accept_an_old_copy() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_rolling_upgrade_raises_no_alarm() {
     in_virtual_time(async {
         let mut nodes = Nodes::new().await;
@@ -347,6 +349,7 @@ fn a_group_that_is_removed_reclaimed_and_added_again_raises_no_alarm() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_node_from_a_restore_drill_does_not_stop_the_majority() {
     // If the real node 1 has not run since the copy, the others have no evidence against the drill.
     for (real_nodes, version) in [(&[1, 2, 3][..], NEWEST), (&[2, 3], NEWEST), (&[2, 3], 7)] {
@@ -373,6 +376,7 @@ fn a_node_from_a_restore_drill_does_not_stop_the_majority() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn deleting_the_marker_clears_a_wrong_verdict_but_not_a_right_one() {
     in_virtual_time(async {
         let mut nodes = Nodes::after_restore_drill().await;
@@ -390,6 +394,7 @@ fn deleting_the_marker_clears_a_wrong_verdict_but_not_a_right_one() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn an_accused_copy_forms_no_quorum_with_a_node_that_missed_the_fork() {
     // After a drill the accusation is mutual.
     for version in [7, NEWEST] {
@@ -426,6 +431,7 @@ fn an_accused_copy_forms_no_quorum_with_a_node_that_missed_the_fork() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_healthy_node_votes_again_after_a_restart_or_once_its_accuser_is_repaired() {
     for restarted_node in [1, 2] {
         in_virtual_time(async move {
@@ -448,6 +454,7 @@ fn a_healthy_node_votes_again_after_a_restart_or_once_its_accuser_is_repaired() 
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn rejoin_fails_on_a_directory_from_a_drill_until_it_is_moved_away() {
     in_virtual_time(async {
         let mut nodes = Nodes::after_restore_drill().await;
@@ -477,6 +484,7 @@ fn rejoin_fails_on_a_directory_from_a_drill_until_it_is_moved_away() {
 
 /// The example of `docs/operating/old-copy.md`, with each of its ways out.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn the_partner_of_an_old_copy_does_not_merge_with_the_partner_of_its_original() {
     for keeps_original in [true, false] {
         in_virtual_time(async move {
@@ -527,6 +535,7 @@ fn the_partner_of_an_old_copy_does_not_merge_with_the_partner_of_its_original() 
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn deleting_the_contacts_overrides_a_conflict_of_histories() {
     in_virtual_time(async {
         let mut nodes = Nodes::after_missed_writes().await;
@@ -552,6 +561,7 @@ fn deleting_the_contacts_overrides_a_conflict_of_histories() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_node_that_has_only_met_an_old_copy_helps_to_stop_it() {
     in_virtual_time(async {
         let mut nodes = Nodes::after_missed_writes().await;

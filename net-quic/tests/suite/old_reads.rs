@@ -8,6 +8,7 @@ use raft::Raft;
 use std::sync::mpsc;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn the_state_of_a_node_can_be_read_when_the_others_are_gone() {
     let (states_tx, states_rx) = mpsc::channel();
     let mut cluster = TestCluster::<Raft, _>::start(3, move |_, _| {

@@ -138,6 +138,7 @@ impl GrownCluster {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_readmitted_initial_member_does_not_lead_alone_from_an_old_snapshot() {
     let check_serves = |hosted_group, bug| {
         Simulation::new(1).with_planted_bug(bug).check(async move |world| {
@@ -161,6 +162,7 @@ fn a_readmitted_initial_member_does_not_lead_alone_from_an_old_snapshot() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_blank_initial_member_does_not_serve_beside_later_members() {
     let check_serves = |hosted_group, bug| {
         Simulation::new(1).with_planted_bug(bug).check(async move |world| {
@@ -189,6 +191,7 @@ fn a_blank_initial_member_does_not_serve_beside_later_members() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_disk_is_replaced_only_if_it_is_damaged_or_not_admitted() {
     for hosted_group in HOSTED_GROUP_CASES {
         Simulation::new(1).check(async move |world| {
@@ -236,6 +239,7 @@ fn a_change_that_is_already_made_succeeds() {
 
 /// The steps of `docs/operating/old-copy.md`, after members of an abandoned cluster have called.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn deleting_the_line_grown_lets_an_outgrown_node_serve() {
     Simulation::new(1).check(async |world| {
         let cluster = GrownCluster::start(world.clone(), None).await;

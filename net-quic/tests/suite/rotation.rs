@@ -103,6 +103,7 @@ fn a_client_continues_with_another_certificate_when_its_first_one_expires() {
 
 /// NW-08, X9: rotating the CA while messages flow.
 #[tokio::test]
+#[ignore = "long tier: too slow without optimization"]
 async fn rotation_of_the_authority_loses_no_connection_and_ends_the_old_certificates() {
     let (old_ca, new_ca) = (generate_ca(), generate_ca());
     let both_roots = vec![old_ca.certificate().clone(), new_ca.certificate().clone()];

@@ -148,6 +148,7 @@ fn an_initial_member_that_starts_late_adopts_the_groups_limit() {
 /// Each node asks the others for the limit before it takes part, so that query's timeout must allow
 /// for the round trip.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_new_group_with_round_trips_of_more_than_a_second_gets_a_leader() {
     Simulation::new(1).check(async |world| {
         world.inject(&Fault::Delay { mean: Duration::from_millis(520), jitter: Duration::ZERO });

@@ -177,6 +177,7 @@ fn delay_after_election<A: LogProtocol>(round_trip: Duration, timeout: Duration)
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn the_outage_of_a_log_does_not_depend_on_the_timeout() {
     let round_trip = ms(10);
     for timeout in [ms(80), ms(150), ms(250), ms(1_000), ms(60_000)] {

@@ -34,6 +34,7 @@ fn run_writes_under_faults(simulation: &Simulation) -> Outcome<Index> {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 #[cfg_attr(not(tokio_unstable), ignore = "needs `--cfg tokio_unstable`")]
 fn a_seed_replays_exactly_whether_or_not_it_is_traced() {
     let traced_simulation = Simulation::new(1).traced(true);
@@ -93,6 +94,7 @@ fn failure_of(program: impl AsyncFn() -> Result<(), &'static str> + 'static) -> 
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_run_reports_why_it_cannot_continue() {
     let exit_failure = failure_of(async || Err("no reason"));
     assert!(
@@ -177,6 +179,7 @@ fn a_panic_in_the_application_fails_the_run_with_its_message() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_node_saves_the_disks_of_its_peers_once_its_own_disk_has_room_again() {
     let run_simulation = |seed, is_host| {
         Simulation::new(seed).traced(true).run(async move |world| {
@@ -223,6 +226,7 @@ fn a_node_saves_the_disks_of_its_peers_once_its_own_disk_has_room_again() {
 
 /// Found by whole-node seeds: the node noticed only at its next check, up to 15 minutes later.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_certificate_is_renewed_soon_after_the_clock_jumps_towards_its_expiry() {
     Simulation::new(1).check(async |world| {
         let cluster = TestCluster::start::<Raft, _>(&world, 1, |_, _| KeyValue::default());

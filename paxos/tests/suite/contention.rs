@@ -105,6 +105,7 @@ fn measure(load: Load) -> Measurement {
 
 /// Sticky proposers are compared with a lone textbook proposer, because contention ends stickiness.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn proposers_that_take_turns_keep_most_of_the_goodput_and_share_it_fairly() {
     let mut failures = Vec::new();
     for (round_trip_ms, jitter_percent) in [(10, 1), (10, 20), (100, 0), (100, 2)] {

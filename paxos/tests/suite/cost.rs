@@ -82,6 +82,7 @@ fn run_duels(backoff: Backoff, proposer_count: usize) -> (usize, f64) {
 /// Immediate retries leave seven duelling proposers undecided in most runs, exponential back-off
 /// leaves none.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn backoff_prevents_the_livelock_of_immediate_retries() {
     let exponential_backoff =
         Backoff::Exponential { base: Duration::from_millis(1), cap: Duration::from_millis(64) };

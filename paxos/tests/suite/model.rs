@@ -66,6 +66,7 @@ fn explore(options: &Options, bounds: Bounds, requests: &[Vec<Request>]) -> Expl
 }
 
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn two_proposers_agree_through_a_crash_and_a_third_round() {
     let bounds = Bounds { crashes: 1, alarms: 1, ..Bounds::default() };
     let report = explore(&small_state_options(), bounds, &duel_requests());
@@ -73,6 +74,7 @@ fn two_proposers_agree_through_a_crash_and_a_third_round() {
 }
 
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn two_proposers_agree_although_messages_repeat_and_a_node_crashes() {
     let bounds = Bounds { crashes: 1, repeats: 1, ..Bounds::default() };
     let report = explore(&small_state_options(), bounds, &duel_requests());
@@ -80,6 +82,7 @@ fn two_proposers_agree_although_messages_repeat_and_a_node_crashes() {
 }
 
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn a_restarted_proposer_agrees_with_its_earlier_incarnation() {
     let bounds = Bounds { crashes: 1, ..Bounds::default() };
     let requests = [vec![propose(1, "x"), propose(2, "y")], vec![propose(3, "z")]];
@@ -88,6 +91,7 @@ fn a_restarted_proposer_agrees_with_its_earlier_incarnation() {
 }
 
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn two_proposers_agree_although_a_log_is_rewritten_before_a_crash() {
     let bounds = Bounds { crashes: 1, reclaims: 1, ..Bounds::default() };
     let report = explore(&small_state_options(), bounds, &duel_requests());
@@ -97,6 +101,7 @@ fn two_proposers_agree_although_a_log_is_rewritten_before_a_crash() {
 /// A single node whose log is rewritten one register at a time. Between two steps of a pass,
 /// registers that it has already visited change.
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn a_node_finds_all_registers_after_its_log_was_shortened_in_steps() {
     let request = |token, key: &'static str, value| {
         let Request::Propose { token, instance, value } = propose(token, value) else {
@@ -117,6 +122,7 @@ fn a_node_finds_all_registers_after_its_log_was_shortened_in_steps() {
 }
 
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn a_read_beside_a_proposal_returns_only_a_chosen_value() {
     let bounds = Bounds { crashes: 1, alarms: 1, ..Bounds::default() };
     let requests = [vec![propose(1, "x")], vec![], vec![read(2)]];

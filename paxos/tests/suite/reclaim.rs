@@ -76,6 +76,7 @@ impl Node {
 /// The disk asks for space when its log is twice the size of its live records, and again after each
 /// MiB.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_steady_writer_does_not_outrun_the_pass_over_cold_keys() {
     const COLD_KEY_COUNT: u64 = 60_000;
     let members = Members::new([1, 2, 3].map(NodeId)).expect("three nodes");

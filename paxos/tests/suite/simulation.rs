@@ -1,6 +1,6 @@
 //! Paxos in the simulator, under all its faults.
 
-use consensus_core::sim::{RunOptions, Settings, run_with, simulate, suite::scaled};
+use consensus_core::sim::{RunOptions, Settings, run_with, simulate, suite::tier_seeds};
 use paxos::{Backoff, Paxos};
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ fn a_backoff_far_below_the_round_trip_does_not_livelock() {
     let mut failures = Vec::new();
     for backoff in policies {
         // About one seed in 300 has a long duel, as these do.
-        for seed in (0..scaled(100)).chain([567, 769, 1_992, 9_730_943, 9_732_427]) {
+        for seed in tier_seeds(0..100).chain([567, 769, 1_992, 9_730_943, 9_732_427]) {
             let options = RunOptions::<Paxos>::new(&settings)
                 .with_pressure()
                 .with_adjustment(move |options| options.backoff = backoff);

@@ -7,7 +7,7 @@ use consensus_core::{
     contract::register::{Event, Reason, Request, Version},
     model::{Bounds, State, World},
     options,
-    sim::{Settings, hold, manual_cluster::Node},
+    sim::{Settings, hold, manual_cluster::Node, suite::tier_seeds},
 };
 use paxos::{Backoff, GiveUp, Message, Options, Paxos, Record};
 
@@ -117,7 +117,8 @@ fn round_0_is_used_only_while_every_member_is_sticky() {
 #[test]
 fn seeds_keep_every_guarantee() {
     let make_sticky = |options: &mut Options| options.backoff = Backoff::STICKY;
-    hold::<Paxos>(2_000..2_100, &Settings::default(), &make_sticky).assert_busy(12, 3_000);
+    hold::<Paxos>(tier_seeds(2_000..2_100), &Settings::default(), &make_sticky)
+        .assert_busy(12, 3_000);
 }
 
 /// The application's duty: no node works on version 2 before some node was told of version 1.
@@ -175,6 +176,7 @@ fn owner_restarts_model() -> World<Paxos> {
 }
 
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn round_0_agrees_with_a_competitor_in_every_order() {
     for proposals in [[(1, 1), (1, 2), (2, 2)], [(1, 1), (2, 1), (2, 2)]] {
         let report = model(3, sticky_options(), 0, &proposals).explore();
@@ -191,6 +193,7 @@ fn round_0_has_one_value_although_its_owner_cancels_or_restarts() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn without_the_option_proposers_take_turns_and_never_use_round_0() {
     for options in [Options::default(), with_flexible_quorums(Options::default())] {
         let report = model(2, options, 0, &TWO_DUELS).explore();

@@ -31,6 +31,7 @@ fn violated_rule(seed: u64, bug: Option<ProgressBug>) -> Option<&'static str> {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn each_rule_of_progress_finds_its_bug() {
     for (bug, rule) in [
         (ProgressBug::DeposedLeaderKeepsReads, "every_call_ends"),

@@ -3,7 +3,10 @@
 use consensus_core::{
     GroupId, Lsn, NodeId, Time,
     fault::FaultKind,
-    sim::{Outcome, RunOptions, Settings, World, simulate},
+    sim::{
+        Outcome, RunOptions, Settings, World, simulate,
+        suite::{is_long_tier, tier_seeds},
+    },
 };
 use raft::Raft;
 use std::{
@@ -101,7 +104,7 @@ fn options<'a>(settings: &Settings) -> RunOptions<'a, Raft> {
 #[test]
 fn groups_fail_together_with_their_machines_and_keep_every_guarantee() {
     let (mut totals, counts) = (Outcome::default(), Rc::new(RefCell::new(Counts::default())));
-    for seed in 0..60 {
+    for seed in tier_seeds(0..60) {
         let (mut machines, counts) =
             (BTreeMap::<NodeId, ObservedMachine>::new(), Rc::clone(&counts));
         let options = options(&Settings::default()).with_watch(move |group, world, node| {
@@ -115,13 +118,18 @@ fn groups_fail_together_with_their_machines_and_keep_every_guarantee() {
     totals.assert_busy(20, 8_000);
     let counts = counts.borrow();
     println!("{counts:?}");
-    assert!(
-        counts.crashes > 100 && counts.multi_group_losses > 10 && counts.partly_quiescent > 1_000,
-        "{counts:?}"
-    );
+    if is_long_tier() {
+        assert!(
+            counts.crashes > 100
+                && counts.multi_group_losses > 10
+                && counts.partly_quiescent > 1_000,
+            "{counts:?}"
+        );
+    }
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_crash_counts_once_and_tears_no_log_unless_that_is_asked_for() {
     let settings = Settings { faults: vec![FaultKind::Lost], ..Settings::default() };
     let mut totals = Outcome::default();
@@ -142,6 +150,7 @@ fn a_crash_counts_once_and_tears_no_log_unless_that_is_asked_for() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_run_is_determined_by_its_seed_with_or_without_tracing() {
     let run_seed = |seed, trace| {
         let settings = Settings { trace, operations: 40, ..Settings::default() };

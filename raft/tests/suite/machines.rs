@@ -7,7 +7,10 @@ use bytes::Bytes;
 use consensus_core::{
     Index, NodeId, StateMachine,
     runtime::Shared,
-    sim::{Chance, MachineTest, Settings, run_machine, suite::scaled},
+    sim::{
+        Chance, MachineTest, Settings, run_machine,
+        suite::{is_long_tier, tier_seeds},
+    },
 };
 use raft::Raft;
 use std::{
@@ -129,21 +132,19 @@ fn random_command(rng: &mut Chance) -> Vec<u8> {
 
 #[test]
 fn a_correct_state_machine_passes_random_seeds() {
-    let totals = run_machine::<Raft, Store>(0..scaled(1_000), random_command);
+    let totals = run_machine::<Raft, Store>(tier_seeds(0..1_000), random_command);
     println!("{} events, {:?}, {:?}", totals.events, totals.snapshots, totals.checks);
-    assert!(
-        totals.snapshots.0 > scaled(1_000) && totals.snapshots.1 > scaled(100),
-        "{:?}",
-        totals.snapshots
-    );
-    assert!(totals.checks["replicas have the same state"] > scaled(100_000));
-    assert!(totals.checks["snapshots restore the state"] > scaled(1_000));
+    if is_long_tier() {
+        assert!(totals.snapshots.0 > 1_000 && totals.snapshots.1 > 100, "{:?}", totals.snapshots);
+        assert!(totals.checks["replicas have the same state"] > 100_000);
+        assert!(totals.checks["snapshots restore the state"] > 1_000);
+    }
 }
 
 #[test]
 fn a_shared_state_passes_the_same_checks_as_an_unshared_state() {
-    let unshared_totals = run_machine::<Raft, Store>(0..20, random_command);
-    let shared_totals = run_machine::<Raft, Shared<Store>>(0..20, random_command);
+    let unshared_totals = run_machine::<Raft, Store>(tier_seeds(0..20), random_command);
+    let shared_totals = run_machine::<Raft, Shared<Store>>(tier_seeds(0..20), random_command);
     assert_eq!(shared_totals.checks, unshared_totals.checks);
 }
 
@@ -183,6 +184,7 @@ fn a_command_that_depends_on_hash_order_is_found_within_five_seeds() {
 
 /// This is harmless if nothing depends on the order, so the message names the remedy.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn snapshots_in_hash_order_fail_with_a_hint_and_pass_when_states_are_shown_as_text() {
     let (_, report) = first_failure(Bug::HashOrderInSnapshots, 5);
     assert!(
@@ -291,6 +293,7 @@ impl StateMachine for LeaderReporter {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_query_for_the_leader_is_served_as_at_a_real_node() {
     let totals = run_machine::<Raft, LeaderReporter>(0..20, |rng| match rng.below(3) {
         0 => LEADER_QUERY.into(),
@@ -312,6 +315,7 @@ fn a_failure_names_the_seed_and_the_smallest_run() {
 
 /// Minimising begins with the same run again, and ends with one.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_failure_that_does_not_repeat_is_not_called_minimal() {
     for failing_run_count in [1, 2] {
         let run_count = Cell::new(0);

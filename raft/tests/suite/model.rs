@@ -56,6 +56,7 @@ const NARROW_BOUNDS: Bounds =
     Bounds { crashes: 0, alarms: 4, reclaims: 0, messages: 2, repeats: 0, transitions: 4_000_000 };
 
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn two_candidates_agree() {
     let requests = [vec![propose(b"x")], vec![propose(b"y")]];
     let report = explore(&basic_election_options(), NARROW_BOUNDS, &requests);
@@ -65,6 +66,7 @@ fn two_candidates_agree() {
 }
 
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn one_leader_and_a_crash() {
     let bounds = Bounds { crashes: 1, alarms: 2, ..NARROW_BOUNDS };
     let requests = [vec![propose(b"x"), propose(b"y")]];
@@ -96,6 +98,7 @@ fn explore_with_read(options: &Options) -> Exploration {
 }
 
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn a_follower_reads_only_after_the_first_commit() {
     explore_with_read(&basic_election_options()).assert_complete("a follower's read", 100, &[]);
     #[cfg(feature = "faults")]

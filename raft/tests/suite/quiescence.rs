@@ -65,6 +65,7 @@ const NARROW_BOUNDS: Bounds =
     Bounds { crashes: 0, alarms: 4, reclaims: 0, messages: 2, repeats: 0, transitions: 4_000_000 };
 
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn no_order_of_reports_and_messages_leaves_a_new_group_without_a_leader() {
     explore(|raft| raft.may_rest(0), 3, NARROW_BOUNDS, 2).assert_complete("quiescing", 10_000, &[]);
 }

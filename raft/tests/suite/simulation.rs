@@ -7,7 +7,7 @@ use consensus_core::{
         OperatorTasks, Outcome, RunOptions, Settings, World,
         measure::Laboratory,
         run, run_with, simulate,
-        suite::{common::seeds_keep_every_guarantee, replicated_log, scaled},
+        suite::{common::seeds_keep_every_guarantee, is_long_tier, replicated_log, tier_seeds},
     },
 };
 use raft::Raft;
@@ -23,12 +23,14 @@ fn replay_hint(outcome: &Outcome) -> String {
 /// Safety under faults, then progress after healing, then a linearizable history: every seed.
 #[test]
 fn random_seeds_keep_every_guarantee() {
-    let totals = seeds_keep_every_guarantee::<Raft>(0..scaled(300));
-    assert!(
-        totals.snapshots.0 > scaled(1_000) && totals.snapshots.1 > scaled(30),
-        "few snapshots: {:?}",
-        totals.snapshots
-    );
+    let totals = seeds_keep_every_guarantee::<Raft>(tier_seeds(0..300));
+    if is_long_tier() {
+        assert!(
+            totals.snapshots.0 > 1_000 && totals.snapshots.1 > 30,
+            "few snapshots: {:?}",
+            totals.snapshots
+        );
+    }
 }
 
 /// Checks that the drawn options take effect: memberships change, leadership is transferred,
@@ -45,7 +47,7 @@ fn members_change_leaders_hand_over_and_reads_are_served() {
         "ReadIndexed", // at nodes that do not lead
     ];
     let mut match_counts = [0_u64; 6];
-    for seed in 0..40 {
+    for seed in tier_seeds(0..40) {
         let outcome = run::<Raft>(seed, &traced_settings);
         assert!(outcome.violation.is_none(), "{}", replay_hint(&outcome));
         for line in outcome.trace.iter().map(ToString::to_string) {
@@ -56,8 +58,13 @@ fn members_change_leaders_hand_over_and_reads_are_served() {
             }
         }
     }
-    println!("40 seeds: {trace_patterns:?} {match_counts:?}");
-    assert!(match_counts.iter().all(|count| *count > 40), "{trace_patterns:?} {match_counts:?}");
+    println!("{trace_patterns:?} {match_counts:?}");
+    if is_long_tier() {
+        assert!(
+            match_counts.iter().all(|count| *count > 40),
+            "{trace_patterns:?} {match_counts:?}"
+        );
+    }
 }
 
 /// With quiescence, heartbeats are short enough that groups quiesce between client calls.
@@ -74,8 +81,8 @@ fn tune_for_lost_disks(options: &mut raft::Options, may_quiesce: bool) {
 }
 
 consensus_core::contract_tests! { replicated_log for Raft:
-    nodes_may_be_replaced_under_faults(0..scaled(300), 10_080..10_120, shorten_heartbeat_if_quiescing);
-    nodes_may_lose_their_disks_and_be_readmitted_under_faults(0..scaled(250), tune_for_lost_disks);
+    nodes_may_be_replaced_under_faults(tier_seeds(0..300), tier_seeds(10_080..10_120), shorten_heartbeat_if_quiescing);
+    nodes_may_lose_their_disks_and_be_readmitted_under_faults(tier_seeds(0..250), tune_for_lost_disks);
 }
 
 /// A seed's options depend on its number, which no command reproduces.
@@ -107,7 +114,7 @@ fn a_node_that_lacks_few_entries_is_sent_no_snapshot() {
     };
     let settings =
         Settings { faults: vec![FaultKind::Kill, FaultKind::Powerloss], ..Settings::default() };
-    for seed in 0..scaled(100) {
+    for seed in tier_seeds(0..100) {
         let mut active_transfers = BTreeSet::new();
         let check_snapshot_transfers = move |_, world: &World<Raft>, node: NodeId| {
             let view = |node| world.protocol(node).and_then(Algorithm::view);
@@ -143,7 +150,7 @@ fn without_the_quorum_check_safety_holds() {
     let disable_check_quorum = |options: &mut raft::Options| {
         (options.check_quorum, options.lease_percent) = (false, None);
     };
-    for seed in 0..scaled(100) {
+    for seed in tier_seeds(0..100) {
         let outcome = run_with::<Raft>(seed, &Settings::default(), &disable_check_quorum, None);
         if let Some(violation) = &outcome.violation {
             assert_eq!(violation.property, "liveness", "{}", replay_hint(&outcome));

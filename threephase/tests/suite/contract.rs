@@ -1,7 +1,9 @@
 //! The tests that every algorithm of this contract must pass.
 
 use consensus_core::{
-    Boot, NodeId, Protocol as _, contract::atomic_commit::Transaction, sim::manual_cluster::first,
+    Boot, NodeId, Protocol as _,
+    contract::atomic_commit::Transaction,
+    sim::{manual_cluster::first, suite::tier_seeds},
 };
 use threephase::{Mode, Options, Record, ThreePhase, Timer};
 
@@ -27,7 +29,8 @@ fn yes_vote(transaction: Transaction) -> Record {
 }
 
 consensus_core::contract_tests! { common for ThreePhase:
-    the_same_seed_takes_the_same_steps(1_000..1_010);
+    the_same_seed_takes_the_same_steps(tier_seeds(1_000..1_010));
+    #[ignore = "long tier: too slow without optimization"]
     tracing_does_not_change_a_run(0..5);
 }
 

@@ -36,6 +36,7 @@ const NO_CRASHES: Bounds = Bounds {
 /// Three sites, with messages in any order and arbitrarily delayed, at most four in flight, and an
 /// election at any time.
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn a_quorum_of_three_has_one_outcome_through_an_election() {
     let bounds = Bounds { messages: 4, transitions: 5_000_000, ..NO_CRASHES };
     let report = explore(&options(Mode::Quorum), 3, bounds);
@@ -44,6 +45,7 @@ fn a_quorum_of_three_has_one_outcome_through_an_election() {
 
 /// Two sites, and one of them crashes.
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn a_quorum_of_two_has_one_outcome_through_a_crash() {
     let bounds = Bounds { crashes: 1, ..NO_CRASHES };
     let report = explore(&options(Mode::Quorum), 2, bounds);
@@ -61,6 +63,7 @@ fn classic_mode_has_one_outcome_while_no_node_is_silent() {
 /// Classic mode within its assumptions: a node crashes at any point, its disk keeps any prefix, and
 /// timers fire only when nothing else can happen. The node restarts at any later point.
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn classic_mode_has_one_outcome_through_a_crash_that_is_noticed_in_time() {
     for (node_count, timer_firings) in [(2, 3), (3, 3)] {
         let bounds = Bounds { crashes: 1, alarms: timer_firings, ..NO_CRASHES };
@@ -73,6 +76,7 @@ fn classic_mode_has_one_outcome_through_a_crash_that_is_noticed_in_time() {
 /// TH-04, outside classic mode's assumptions: two timeouts of live nodes are enough for divergent
 /// outcomes.
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn classic_mode_diverges_when_live_nodes_are_suspected() {
     // The coordinator times out on node 2; node 2 on the coordinator, twice.
     let bounds = Bounds { alarms: 3, ..NO_CRASHES };

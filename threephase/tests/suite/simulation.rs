@@ -3,7 +3,7 @@
 
 use consensus_core::{
     fault::FaultKind,
-    sim::{Outcome, Settings, hold, run_with, suite::scaled},
+    sim::{Outcome, Settings, hold, run_with, suite::tier_seeds},
 };
 use threephase::{Mode, Options, ThreePhase};
 
@@ -23,30 +23,32 @@ fn force_mode(options: &mut Options, mode: Mode) {
 }
 
 fn assert_invariants(mode: Mode, seeds: std::ops::Range<u64>, fault_kind_count: usize) {
-    let totals =
-        hold::<ThreePhase>(seeds, &Settings::default(), &|options| force_mode(options, mode));
-    totals.assert_busy(fault_kind_count, scaled(5_000));
+    let totals = hold::<ThreePhase>(tier_seeds(seeds), &Settings::default(), &|options| {
+        force_mode(options, mode)
+    });
+    totals.assert_busy(fault_kind_count, 5_000);
 }
 
 /// AC1 to AC5 in a synchronous network whose nodes crash and restart.
 #[test]
 fn classic_mode_holds_inside_its_assumptions() {
-    assert_invariants(Mode::Classic, 0..scaled(250), 8);
+    assert_invariants(Mode::Classic, 0..250, 8);
 }
 
 #[test]
 fn classic_mode_holds_inside_its_assumptions_on_more_seeds() {
-    assert_invariants(Mode::Classic, scaled(250)..scaled(500), 8);
+    assert_invariants(Mode::Classic, 250..500, 8);
 }
 
 /// AC1 to AC5 whatever the network does.
 #[test]
 fn quorum_mode_holds_under_partitions_and_any_delay() {
-    assert_invariants(Mode::Quorum, 0..scaled(500), 12);
+    assert_invariants(Mode::Quorum, 0..500, 12);
 }
 
 /// TH-04: the partition that breaks three-phase commit is found, and reported as expected.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn classic_mode_diverges_under_partitions_as_expected() {
     let settings =
         Settings { faults: vec![FaultKind::Cut, FaultKind::Isolate], ..Settings::default() };
@@ -69,7 +71,7 @@ fn quorum_mode_terminates_although_its_bound_is_too_short() {
         ..Settings::default()
     };
     // Regression: seed 653 did not terminate when every election had the same timeout.
-    for seed in (0..20).chain([653]) {
+    for seed in tier_seeds(0..20).chain([653]) {
         let shorten_timeouts = |options: &mut Options| {
             force_mode(options, Mode::Quorum);
             options.bound = std::time::Duration::from_millis(5);
@@ -86,7 +88,7 @@ fn quorum_mode_terminates_although_its_bound_is_too_short() {
 fn quorum_mode_does_not_diverge_under_the_same_partitions() {
     let settings =
         Settings { faults: vec![FaultKind::Cut, FaultKind::Isolate], ..Settings::default() };
-    for seed in 0..100 {
+    for seed in tier_seeds(0..100) {
         let outcome = run_seed(seed, Mode::Quorum, &settings);
         assert!(outcome.violation.is_none(), "{seed}: {:?}", outcome.violation);
         assert!(outcome.expected.is_none());

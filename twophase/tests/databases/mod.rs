@@ -15,7 +15,7 @@ pub(crate) mod proxy;
 #[cfg(any(feature = "mysql", feature = "postgres"))]
 pub(crate) mod server;
 
-use std::{io::Write as _, time::Duration};
+use std::time::Duration;
 
 /// Longer than any wait for a server, a node or a payment: a test that reaches it has failed.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
@@ -28,12 +28,6 @@ pub(crate) async fn wait_until<T>(
     mut poll: impl AsyncFnMut() -> Option<T>,
 ) -> T {
     net_quic::testing::retry(TIMEOUT, async || poll().await.ok_or(description)).await
-}
-
-/// Reports a skipped test, bypassing the harness's output capture.
-pub(crate) fn skip(test: &str, reason: &str) {
-    let line = format!("test {test} is skipped: {reason}\n");
-    std::io::stderr().write_all(line.as_bytes()).unwrap();
 }
 
 /// Checks that each row of a section of `CASES.md` names a test, and that this test exists.

@@ -1,7 +1,6 @@
 //! MariaDB as a participant, on servers that these tests start themselves: `mariadbd` and
 //! `mariadb-install-db` are looked for in `PATH` and in `/usr/sbin`. `MYSQLD=/path/to/mysqld` runs them on MySQL.
-//! Where there is no server, or the crate is built without its feature `mysql`, each test says on standard error
-//! that it was skipped.
+//! The tests are ignored unless they are asked for, and then fail without a server or without the feature `mysql`.
 #![allow(clippy::unwrap_used)]
 
 #[cfg(feature = "mysql")]
@@ -31,49 +30,37 @@ mod votes;
 #[allow(dead_code)]
 mod postgres_servers;
 
-use databases::skip;
-
 macro_rules! tests {
     ($($module:ident::$test:ident),* $(,)?) => {
         const TESTS: &[&str] = &[$(stringify!($test)),*];
-    $(
-        #[cfg(feature = "mysql")]
-        #[tokio::test(flavor = "multi_thread")]
-        async fn $test() {
-            match servers::find_programs() {
-                Some(_) => $module::$test().await,
-                None => skip(stringify!($test), "there is no MariaDB server here"),
+        mod with_mariadb {$(
+            #[tokio::test(flavor = "multi_thread")]
+            #[ignore = "needs a MariaDB server: run `.ci/long twophase`"]
+            async fn $test() {
+                #[cfg(feature = "mysql")]
+                crate::$module::$test().await;
+                #[cfg(not(feature = "mysql"))]
+                panic!("this test needs the feature `mysql`");
             }
-        }
-
-        #[cfg(not(feature = "mysql"))]
-        #[test]
-        fn $test() {
-            skip(stringify!($test), "it needs the feature `mysql`");
-        }
-    )*};
+        )*}
+    };
 }
 
 /// Tests that need both a MySQL and a PostgreSQL server.
 macro_rules! payment_tests {
     ($($test:ident),* $(,)?) => {
         const PAYMENT_TESTS: &[&str] = &[$(stringify!($test)),*];
-    $(
-        #[cfg(all(feature = "mysql", feature = "postgres"))]
-        #[tokio::test(flavor = "multi_thread")]
-        async fn $test() {
-            match servers::find_programs().is_some() && postgres_servers::program_dir().is_some() {
-                true => transfers::$test().await,
-                false => skip(stringify!($test), "there is no MariaDB or no PostgreSQL server here"),
+        mod with_mariadb_with_postgresql {$(
+            #[tokio::test(flavor = "multi_thread")]
+            #[ignore = "needs a MariaDB and a PostgreSQL server: run `.ci/long twophase`"]
+            async fn $test() {
+                #[cfg(all(feature = "mysql", feature = "postgres"))]
+                crate::transfers::$test().await;
+                #[cfg(not(all(feature = "mysql", feature = "postgres")))]
+                panic!("this test needs the features `mysql` and `postgres`");
             }
-        }
-
-        #[cfg(not(all(feature = "mysql", feature = "postgres")))]
-        #[test]
-        fn $test() {
-            skip(stringify!($test), "it needs the features `mysql` and `postgres`");
-        }
-    )*};
+        )*}
+    };
 }
 
 payment_tests! {

@@ -10,20 +10,21 @@ use std::{path::PathBuf, process::Command, sync::Arc};
 
 /// Locates the server and the program that creates its system tables. A MySQL server named by
 /// `MYSQLD` takes precedence, and creates those tables itself.
-pub(crate) fn find_programs() -> Option<(PathBuf, Option<PathBuf>)> {
+fn find_programs() -> (PathBuf, Option<PathBuf>) {
     if let Some(mysqld) = std::env::var_os("MYSQLD") {
-        return Some((mysqld.into(), None));
+        return (mysqld.into(), None);
     }
     let find_program = |name: &str| {
         let directories = ["/usr/sbin", "/usr/local/mysql/bin"].map(PathBuf::from);
-        Some(find_program_dir(&[name], directories)?.join(name))
+        let directory = find_program_dir(&[name], directories);
+        directory.expect("MariaDB is not installed: put it on the PATH, or set MYSQLD").join(name)
     };
-    Some((find_program("mariadbd")?, Some(find_program("mariadb-install-db")?)))
+    (find_program("mariadbd"), Some(find_program("mariadb-install-db")))
 }
 
 /// Whether the server is MySQL.
 pub(crate) fn is_mysql() -> bool {
-    find_programs().is_some_and(|(_, install_program)| install_program.is_none())
+    find_programs().1.is_none()
 }
 
 /// A server and its database `bank`.
@@ -40,7 +41,7 @@ fn template() -> Arc<ServerDir> {
     static TEMPLATE: Template = Template::new();
     TEMPLATE.get_or_create(|| {
         let directory = ServerDir::new("maria");
-        let (server_program, install_program) = find_programs().expect("looked for before");
+        let (server_program, install_program) = find_programs();
         let mut command = directory.command(install_program.as_ref().unwrap_or(&server_program));
         command.arg("--no-defaults");
         match install_program {
@@ -110,7 +111,7 @@ impl Server {
     }
 
     fn command(&self) -> Command {
-        let (server_program, install_program) = find_programs().expect("looked for before");
+        let (server_program, install_program) = find_programs();
         let mut command = self.directory.command(&server_program);
         command.arg("--no-defaults");
         if let Some(port) = self.tls_port {

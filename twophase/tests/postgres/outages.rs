@@ -5,7 +5,7 @@ use crate::{
         TIMEOUT,
         bank::Database as _,
         proxy::{self, Fault},
-        skip, wait_until,
+        wait_until,
     },
     participant::{
         Participant, YES, abort, commit, rejection_reason, transaction_id, via_counting_proxy,
@@ -168,10 +168,11 @@ pub(crate) async fn a_taken_name_rejects_all_that_wait_for_it() {
 /// connection that holds the participant's name.
 pub(crate) async fn a_lost_machine_holds_its_name_not_for_long() {
     let server = Server::start(8).await;
-    if server.query_number("SHOW server_version_num").await < 140_000 {
-        let test_name = "a_lost_machine_holds_its_name_not_for_long";
-        return skip(test_name, "this server has no idle_session_timeout");
-    }
+    let version = server.query_number("SHOW server_version_num").await;
+    assert!(
+        version >= 140_000,
+        "this test needs `idle_session_timeout`: use PostgreSQL 14 or newer"
+    );
     server.query("CREATE TABLE t (id int)").await;
     let (proxy_dir, socket_name) = (server.socket_dir().join("link"), ".s.PGSQL.5432");
     std::fs::create_dir(&proxy_dir).unwrap();

@@ -17,7 +17,7 @@ use std::{
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 
 /// The directory of the server's programs, wherever this system has it.
-pub(crate) fn program_dir() -> Option<PathBuf> {
+fn program_dir() -> Option<PathBuf> {
     let version_dirs = fs::read_dir("/usr/lib/postgresql").into_iter().flatten();
     let mut version_dirs: Vec<_> = version_dirs.flatten().map(|entry| entry.path()).collect();
     version_dirs.sort();
@@ -39,7 +39,7 @@ pub(crate) struct Server {
 }
 
 fn program_path(name: &str) -> PathBuf {
-    program_dir().expect("looked for before").join(name)
+    program_dir().expect("PostgreSQL is not installed: put `initdb` on the PATH").join(name)
 }
 
 fn address(directory: &Path) -> String {

@@ -121,6 +121,7 @@ impl Model for TwoPhaseModel {
 /// The number of distinct states equals TLC's count for `tla/TwoPhase.cfg` with the same number of
 /// managers.
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn the_state_count_matches_the_tla_model() {
     for (manager_count, state_count) in [(3, 288), (5, 8_832), (7, 296_448)] {
         let checker = TwoPhaseModel(manager_count).checker().threads(2).spawn_bfs().join();

@@ -1,7 +1,9 @@
 //! The tests that every algorithm of this contract must pass.
 
 use crate::presumptions::{ALL_PRESUMPTIONS, options_for};
-use consensus_core::{Boot, NodeId, Protocol as _, contract::atomic_commit::Transaction};
+use consensus_core::{
+    Boot, NodeId, Protocol as _, contract::atomic_commit::Transaction, sim::suite::tier_seeds,
+};
 use twophase::{Options, Presumption, Record, Timer, TwoPhase};
 
 /// The variants in which a read-only participant takes part in the second phase.
@@ -28,7 +30,8 @@ fn yes_vote(transaction: Transaction) -> Record {
 }
 
 consensus_core::contract_tests! { common for TwoPhase:
-    the_same_seed_takes_the_same_steps(1_000..1_020);
+    the_same_seed_takes_the_same_steps(tier_seeds(1_000..1_020));
+    #[ignore = "long tier: too slow without optimization"]
     tracing_does_not_change_a_run(0..5);
 }
 

@@ -96,6 +96,7 @@ fn waiting_transactions_share_their_greetings() {
 
 /// The queue outlasts the vote deadline several times.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_burst_commits_over_a_slow_link_without_copies() {
     for participants in [&[2][..], &[2, 3]] {
         for (count, work_bytes) in [(250, 16_000), (2, 2 << 20)] {
@@ -154,6 +155,7 @@ fn cluster_with_backlog(cut_nodes: &[u16]) -> Cluster {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_backlog_is_reminded_less_often_and_still_times_out() {
     let Options { resend, vote_rounds, .. } = Options::default();
     let mut cluster = cluster_with_backlog(&[2, 3]);
@@ -169,6 +171,7 @@ fn a_backlog_is_reminded_less_often_and_still_times_out() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn greetings_prompt_one_inquiry_about_each_transaction_of_a_backlog() {
     let mut cluster = cluster_with_backlog(&[3]);
     cluster.run(Duration::from_millis(10));

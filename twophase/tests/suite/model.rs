@@ -40,6 +40,7 @@ const ONE_CRASH_BOUNDS: Bounds = Bounds {
 
 /// Two participants, a crash of any node at any point, a timer of any node.
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn agreement_holds_through_a_crash_and_a_timeout() {
     for presumption in PRESUMPTIONS {
         let requests = [begin(1, &[1, 2]), yes(1), yes(2), done(2)];
@@ -50,6 +51,7 @@ fn agreement_holds_through_a_crash_and_a_timeout() {
 
 /// Two participants besides the coordinator, and no node crashes.
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn agreement_holds_among_three_nodes() {
     for presumption in PRESUMPTIONS {
         let bounds = Bounds { crashes: 0, ..ONE_CRASH_BOUNDS };
@@ -61,6 +63,7 @@ fn agreement_holds_among_three_nodes() {
 
 /// One participant votes no, and messages repeat.
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn a_no_aborts_although_messages_repeat_and_a_node_crashes() {
     for presumption in PRESUMPTIONS {
         let bounds = Bounds { alarms: 0, repeats: 1, ..ONE_CRASH_BOUNDS };
@@ -72,6 +75,7 @@ fn a_no_aborts_although_messages_repeat_and_a_node_crashes() {
 
 /// A log is rewritten before a crash.
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn agreement_holds_although_a_log_is_rewritten() {
     for presumption in PRESUMPTIONS {
         let bounds = Bounds { alarms: 0, reclaims: 1, ..ONE_CRASH_BOUNDS };
@@ -84,6 +88,7 @@ fn agreement_holds_although_a_log_is_rewritten() {
 /// The only participant decides, and its coordinator receives the decision in the end: although
 /// messages repeat, or the participant rewrites its log. It aborts when the coordinator has restarted.
 #[test]
+#[ignore = "long tier: exhaustive search"]
 fn one_phase_has_one_outcome_through_a_crash() {
     for (repeats, reclaims) in [(1, 0), (0, 1)] {
         let bounds = Bounds { repeats, reclaims, ..ONE_CRASH_BOUNDS };

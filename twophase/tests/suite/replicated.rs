@@ -108,6 +108,7 @@ fn work(name: &'static str) -> [(NodeId, &'static str); 2] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier: too slow without optimization"]
 async fn transactions_continue_when_the_machine_of_the_coordinator_is_lost() {
     let mut cluster = TestCluster::start().await;
     let transaction_client = cluster.transaction_client();
@@ -161,6 +162,7 @@ async fn a_coordinator_that_is_shut_down_hands_over_to_one_with_a_later_epoch() 
 
 /// The client has learned of the commit, but one participant has not.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier: too slow without optimization"]
 async fn an_outcome_outlives_the_machine_that_decided_it() {
     let mut cluster = TestCluster::start().await;
     let transaction_client = cluster.transaction_client();
@@ -280,6 +282,7 @@ impl Scenario {
 /// Participants that have all voted cannot end a transaction among themselves. Whenever the machine of the coordinator is lost, the
 /// next one ends it.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn no_participant_stays_in_doubt_at_whatever_step_the_coordinator_is_lost() {
     let mut seen_outcomes = BTreeSet::new();
     for step_count in 0.. {
@@ -301,6 +304,7 @@ fn no_participant_stays_in_doubt_at_whatever_step_the_coordinator_is_lost() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn transactions_commit_with_any_one_link_cut() {
     let (detection_timeout, relayed_timeout) = (Duration::from_secs(2), Duration::from_millis(300));
     let node_ids = || (1..=5).map(NodeId);

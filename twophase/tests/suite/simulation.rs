@@ -1,7 +1,7 @@
 //! Simulation of two-phase commit, under every fault that the simulator can inject.
 
 use consensus_core::sim::suite::common::seeds_keep_every_guarantee;
-use consensus_core::sim::suite::scaled;
+use consensus_core::sim::suite::tier_seeds;
 use consensus_core::sim::{Settings, run};
 use twophase::TwoPhase;
 
@@ -9,7 +9,7 @@ use twophase::TwoPhase;
 /// seed.
 #[test]
 fn tp28_random_seeds_keep_every_guarantee() {
-    seeds_keep_every_guarantee::<TwoPhase>(0..scaled(300));
+    seeds_keep_every_guarantee::<TwoPhase>(tier_seeds(0..300));
 }
 
 /// In this seed, a late inquiry gets the presumed commit after all participants have aborted. The abort

@@ -144,6 +144,7 @@ impl<const BROKEN: bool> Algorithm for MinimalAlgorithm<BROKEN> {
 /// The simulator's transfers involve every node, however many nodes the algorithm declares as
 /// needed.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn an_algorithm_for_atomic_commit_may_leave_needed_at_its_default() {
     let no_faults = Settings { faults: Vec::new(), ..Settings::default() };
     hold::<MinimalAlgorithm<false>>(0..20, &no_faults, &|_| {});

@@ -248,6 +248,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long tier: too slow without optimization"]
     fn probes_measure_the_disk_and_leave_no_file() {
         let temp_dir = tempfile::tempdir().expect("a temporary directory");
         let directory = temp_dir.path().join("floor");

@@ -194,6 +194,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long tier: too slow without optimization"]
     fn page_in_docs_matches_the_measurements_and_no_row_fails() {
         let (page, failed_rows) = render_page("").expect("everything is measured");
         assert_eq!(failed_rows, Vec::<String>::new());

@@ -2,6 +2,7 @@ use super::*;
 use std::time::Duration;
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn every_scenario_of_the_tree_plays() {
     let all_scenarios = find_scenarios(&root_dir()).expect("they are there");
     assert!(!all_scenarios.is_empty());

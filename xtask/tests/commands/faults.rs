@@ -38,6 +38,7 @@ pub(super) fn node_processes(pattern: &str) -> Vec<(Pid, String)> {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn overlapping_faults_on_a_node_are_independent() {
     let directory = TestDir::new();
     let faults = [
@@ -72,6 +73,7 @@ fn overlapping_faults_on_a_node_are_independent() {
 
 /// Regression test: the next operation ended an outage that never happened.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_fault_whose_target_is_down_has_no_outage() {
     let directory = TestDir::new();
     let faults = "--duration 2s --fault kill:3@200ms --fault kill:3@400ms";
@@ -86,6 +88,7 @@ fn a_fault_whose_target_is_down_has_no_outage() {
 
 /// A paused process does not respond, and a restarted one knows nothing of earlier faults.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn faults_on_paused_or_dead_nodes_do_not_abort_the_run() {
     let directory = TestDir::new();
     let faults = [
@@ -112,6 +115,7 @@ fn faults_on_paused_or_dead_nodes_do_not_abort_the_run() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn an_unexpected_node_exit_aborts_the_run() {
     let directory = TestDir::new();
     let faults = "--duration 5s --fault eio:2@1000000 --fault pause:2@0s+4s";
@@ -134,6 +138,7 @@ fn an_unexpected_node_exit_aborts_the_run() {
 
 /// The run takes two seconds, whereas the pause would outlast this test's timeout.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn the_command_does_not_wait_for_a_fault_that_outlasts_the_run() {
     let directory = TestDir::new();
     let extra_args = "--duration 2s --fault pause:3@100ms+5min";
@@ -157,6 +162,7 @@ fn the_command_does_not_wait_for_a_fault_that_outlasts_the_run() {
 /// Covers an open loop, whose clients a thread starts, and remote nodes, of which one is paused and
 /// does not notice that its connection has closed.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn interrupt_ends_the_load_and_kills_paused_remote_nodes() {
     let directory = TestDir::new();
     let [hosts_file, remote_dir] = ["hosts", "far"].map(|name| directory.path().join(name));
@@ -195,6 +201,7 @@ fn interrupt_ends_the_load_and_kills_paused_remote_nodes() {
 
 /// Two-phase commit blocks: no survivor may decide without the coordinator.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn transactions_stay_in_doubt_while_their_coordinator_is_down() {
     let directory = TestDir::new();
     let command_line = format!(

@@ -15,6 +15,7 @@ fn checked_run(command_line: &str) -> Value {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn many_groups_survive_the_loss_of_the_node_that_leads_most() {
     let directory = TestDir::new();
     let command_line = format!(
@@ -40,6 +41,7 @@ fn many_groups_survive_the_loss_of_the_node_that_leads_most() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn many_groups_whose_commands_are_applied_on_separate_tasks_are_linearizable() {
     let directory = TestDir::new();
     let command_line = format!(
@@ -53,6 +55,7 @@ fn many_groups_whose_commands_are_applied_on_separate_tasks_are_linearizable() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn the_members_of_many_groups_change_under_load() {
     let directory = TestDir::new();
     let command_line = format!(
@@ -74,6 +77,7 @@ fn expect_four_shard_run(output: &Output) -> Value {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn sharded_transactions_survive_a_coordinator_crash() {
     let directory = TestDir::new();
     let command_line = format!(
@@ -91,6 +95,7 @@ fn sharded_transactions_survive_a_coordinator_crash() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn sharded_transactions_survive_a_fault_per_second() {
     let directory = TestDir::new();
     let command_line = format!(
@@ -106,6 +111,7 @@ fn sharded_transactions_survive_a_fault_per_second() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn seeds_with_rare_situations_make_progress() {
     for command_line in [
         // The only new voter has not promised the ballot of the leader that it replaces.
@@ -119,6 +125,7 @@ fn seeds_with_rare_situations_make_progress() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn shards_are_simulated_only_for_two_phase_commit() {
     let sim = |command_line: &str| xtask(&command_line.split_whitespace().collect::<Vec<_>>());
     let output = sim("sim --algorithm 2pc --shards 4 --seeds 3 --json");

@@ -21,6 +21,7 @@ fn algorithm_runs(args: &str) -> Vec<Value> {
 
 /// On uneven links the leader's location determines the latency.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn node_1_leads_in_every_run() {
     // Keep a busy machine from causing spurious elections.
     let args = "--algorithm raft,multipaxos --repeat 2 --fault kill:leader@200ms \
@@ -31,6 +32,7 @@ fn node_1_leads_in_every_run() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn elections_are_counted_for_groups_and_reported_as_uncounted_for_shards() {
     let has_warning = |args| {
         let reasons = algorithm_runs(args)[0]["verdict"]["reasons"].to_string();

@@ -21,6 +21,7 @@ fn first_run(output: &Output) -> Value {
 
 /// A disk in memory reports every batch as written.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn operations_in_memory_cost_no_sync() {
     let directory = TestDir::new();
     let output = retry_until_costs_known(|| {
@@ -34,6 +35,7 @@ fn operations_in_memory_cost_no_sync() {
 
 /// Every key exists with a value of the run's size, and the checker has its write.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn reads_find_their_keys() {
     let directory = TestDir::new();
     let args = "--read-ratio 100% --payload 4KiB --keys 300 --clients 8 --duration 1500ms";
@@ -58,6 +60,7 @@ fn reads_find_their_keys() {
 
 /// No response can arrive in time. Regression test: only the JSON gave the reason for the failure.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn failed_run_is_named_on_stderr_with_json_output() {
     let directory = TestDir::new();
     let args = "--clients 1 --duration 300ms --timeout 50 --link delay=100ms";
@@ -68,6 +71,7 @@ fn failed_run_is_named_on_stderr_with_json_output() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn persistent_rejection_aborts_the_run_with_the_reason() {
     let directory = TestDir::new();
     let output = run_cluster("--payload 2MiB --duration 1s", &directory);
@@ -83,6 +87,7 @@ fn persistent_rejection_aborts_the_run_with_the_reason() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn disk_fault_that_never_took_effect_invalidates_the_run() {
     let directory = TestDir::new();
     for fault in ["enospc", "eio"] {
@@ -102,6 +107,7 @@ fn disk_fault_that_never_took_effect_invalidates_the_run() {
 /// The clients only read, so only an election would make the node write. Regression test: the node
 /// was killed, and the run was reported as having a torn write.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn torn_write_fault_on_an_idle_node_invalidates_the_run() {
     let directory = TestDir::new();
     let command_line = format!(
@@ -248,6 +254,7 @@ fn peers_report_is_rejected_without_etcd() {
 
 /// A script that discards part of the output must still learn whether the comparison failed.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_comparison_keeps_its_exit_status_when_its_output_is_not_read() {
     let directory = TestDir::new();
     let sample = include_str!("../../../bench/testdata/report.json");
@@ -321,6 +328,7 @@ fn settings_that_differ_between_two_reports_are_named() {
 
 /// The source tree may be at another commit when a measurement ends, and a copy of the program may be older than the tree.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_report_names_the_commit_that_was_measured_or_none() {
     use std::{
         os::unix::fs::PermissionsExt as _,
@@ -425,6 +433,7 @@ fn an_early_interruption_leaves_no_directory() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn interrupted_measurement_keeps_completed_runs() {
     let directory = TestDir::new();
     let [report_path, unfinished_path] =
@@ -461,6 +470,7 @@ fn interrupted_measurement_keeps_completed_runs() {
 /// Regression test: only two of three nodes served, and their figures were reported as those of
 /// three nodes.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn nodes_that_cannot_reach_each_other_are_named_and_not_measured() {
     let directory = TestDir::new();
     let [hosts_file, remote_dir] = ["hosts", "far"].map(|name| directory.path().join(name));
@@ -491,6 +501,7 @@ exec sh -c "$2""#;
 
 /// Figures from a memory file system would be mistaken for those of a disk.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn nodes_that_keep_their_logs_in_memory_on_another_host_are_reported() {
     let directory = TestDir::new();
     let (ssh, hosts_file) =
@@ -514,6 +525,7 @@ fn nodes_that_keep_their_logs_in_memory_on_another_host_are_reported() {
 
 /// A file that several nodes share is not rewritten while one of them reads it.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn many_nodes_start_on_one_host_and_exit_after_an_interrupt() {
     let directory = TestDir::new();
     let ssh = directory.fake_ssh("exec sh -c \"$2\"");

@@ -21,6 +21,7 @@ fn cluster_runs(flags: &str, directory: &TestDir) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn clients_in_regions_pay_the_delay_to_the_node_that_they_call() {
     let directory = TestDir::new();
     let file = directory.path().join("regions.csv");
@@ -46,6 +47,7 @@ fn clients_in_regions_pay_the_delay_to_the_node_that_they_call() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn paxos_loses_ballots_only_with_several_proposers() {
     let directory = TestDir::new();
     let flags = "--algorithm paxos:backoff=none --proposers 1,3 --clients 3 --keys 1 \
@@ -64,6 +66,7 @@ fn paxos_loses_ballots_only_with_several_proposers() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn load_comes_from_the_machines_of_the_sites() {
     let directory = TestDir::new();
     // Both machines print a banner, and machine `b` runs every command on a pseudo-terminal.
@@ -96,6 +99,7 @@ exec sh -c "$2""#,
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn machines_for_clients_share_one_load() {
     let directory = TestDir::new();
     let ssh = directory.fake_ssh("echo \"$1 $2\" >> ${0%/*}/commands\nexec sh -c \"$2\"");
@@ -125,6 +129,7 @@ fn machines_for_clients_share_one_load() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn the_simulator_runs_variants_as_rows() {
     let variant_list = "raft:reads=lease,threephase:mode=quorum";
     let runs = &json_output(&format!("sim --algorithm {variant_list} --seeds 2 --json"))["runs"];
@@ -135,6 +140,7 @@ fn the_simulator_runs_variants_as_rows() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_study_writes_one_page_and_its_json() {
     let directory = TestDir::new();
     let command_line =
@@ -182,6 +188,7 @@ fn assert_readmitted(flags: &str) {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn the_only_initial_member_is_readmitted() {
     let flags = "--algorithm raft --nodes 1 --fault add:2@0s --fault add:3@100ms \
                  --fault wipe:1@200ms --fault readmit:1@300ms";
@@ -189,6 +196,7 @@ fn the_only_initial_member_is_readmitted() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn node_with_shards_is_readmitted() {
     let flags = "--algorithm twophase --shards 2 --fault wipe:1@100ms \
                  --fault readmit:1@200ms";
@@ -196,6 +204,7 @@ fn node_with_shards_is_readmitted() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn transactions_conflict_only_on_the_shared_key() {
     let directory = TestDir::new();
     let flags = "--algorithm twophase --conflicts 0,100 --clients 8 --link delay=1ms \

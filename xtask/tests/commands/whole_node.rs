@@ -1,7 +1,6 @@
 //! `sim --whole-node` for every kind of node.
 
 use super::{text, xtask};
-use consensus_core::sim::suite::scaled;
 use serde_json::Value;
 
 /// The runs of a command that finds no violation.
@@ -18,6 +17,15 @@ fn passing_runs_with_operations(operation_count: u32, flags: &str) -> Vec<Value>
 }
 
 #[test]
+fn a_short_run_passes_for_each_contract() {
+    let runs =
+        passing_runs_with_operations(10, "--algorithm paxos,raft,twophase --nodes 3 --seeds 1");
+    assert_eq!(runs.len(), 3);
+    assert!(runs.iter().all(|run| run["whole_node"]["digest"].is_string()), "{runs:?}");
+}
+
+#[test]
+#[ignore = "long tier: too slow without optimization"]
 fn every_kind_of_node_passes_and_replays_in_another_process() {
     for (flags, property) in [
         ("--algorithm paxos", "linearizability"),
@@ -28,7 +36,7 @@ fn every_kind_of_node_passes_and_replays_in_another_process() {
         ("--algorithm twophase,threephase", "exactly_once"),
         ("--algorithm twophase --shards 3", "strict_serializability"),
     ] {
-        let flags = format!("{flags} --seeds {}", scaled(6));
+        let flags = format!("{flags} --seeds 6");
         for (first_run, second_run) in passing_runs(&flags).iter().zip(passing_runs(&flags)) {
             assert!(first_run["checks"][property].as_u64() > Some(0), "{first_run}");
             let digest = &first_run["whole_node"]["digest"];
@@ -42,8 +50,9 @@ fn every_kind_of_node_passes_and_replays_in_another_process() {
 
 /// Regression: shards repeated their checkpoints, and followers kept the obsolete ones.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn shards_that_outgrow_their_volumes_keep_room() {
-    for seed in [762_008, 762_039, 763_006].into_iter().take(scaled(3) as usize) {
+    for seed in [762_008, 762_039, 763_006] {
         let runs = passing_runs_with_operations(
             50,
             &format!(
@@ -56,6 +65,7 @@ fn shards_that_outgrow_their_volumes_keep_room() {
 
 /// Regression: followers released their log later than the leader, whose next checkpoint filled their disks.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn followers_free_space_as_early_as_their_leader() {
     let flags = "--algorithm twophase --shards 1 --faults enospc --first-seed 45 --seeds 1";
     let runs = passing_runs_with_operations(200, flags);
@@ -64,6 +74,7 @@ fn followers_free_space_as_early_as_their_leader() {
 
 /// Regression: the padding of many checkpoints made an idle store write them again at every retry.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn many_shards_come_to_rest_on_a_full_disk() {
     let flags = "--algorithm twophase --shards 8 --faults enospc --first-seed 78100003 --seeds 1";
     let runs = passing_runs_with_operations(20, flags);
@@ -72,9 +83,10 @@ fn many_shards_come_to_rest_on_a_full_disk() {
 
 /// Regression: large transfers pinned the log, and a participant accepted work without having room.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn participants_keep_room_and_can_settle_transactions() {
     let cases = [("twophase", 2), ("twophase", 7), ("threephase", 9)];
-    for (algorithm, seed) in cases.into_iter().take(scaled(3) as usize) {
+    for (algorithm, seed) in cases {
         let flags =
             format!("--algorithm {algorithm} --faults enospc --first-seed {seed} --seeds 1");
         let runs = passing_runs_with_operations(20, &flags);
@@ -84,9 +96,10 @@ fn participants_keep_room_and_can_settle_transactions() {
 
 /// Regression: the log took the space that the next snapshot or checkpoint needed.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_large_state_is_overwritten_on_small_volumes() {
     let clusters = ["raft", "paxos", "multipaxos --groups 3", "twophase --shards 3"];
-    for algorithm_args in clusters.into_iter().take(scaled(4) as usize) {
+    for algorithm_args in clusters {
         let runs = passing_runs(&format!(
             "--algorithm {algorithm_args} --nodes 3 --faults enospc --seeds 1"
         ));
@@ -102,6 +115,7 @@ fn a_large_state_is_overwritten_on_small_volumes() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_trace_shows_the_faults_and_the_logs_of_the_nodes() {
     let command_line =
         "sim --whole-node --algorithm raft --seed 1 --faults kill --operations 100 --trace";
@@ -113,6 +127,7 @@ fn a_trace_shows_the_faults_and_the_logs_of_the_nodes() {
 
 /// `.ci/planted` tries every bug. Seeds find these two quickly.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn seeds_find_planted_bugs_of_the_node_and_of_sessions() {
     for (bug, algorithm) in [("other-members", "paxos"), ("late-sequence", "raft")] {
         let command_line = format!(
@@ -126,6 +141,7 @@ fn seeds_find_planted_bugs_of_the_node_and_of_sessions() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn machine_resource_limit_is_not_a_violation() {
     for (setup, expected_status) in
         [("ulimit -Sn 16", 0), ("ulimit -n 64", 2), ("export TMPDIR=/nonexistent", 2)]

@@ -17,6 +17,7 @@ fn transfer_leadership(directory: &TestDir, node: &str, extra_args: &[&str]) {
 
 /// The second operator's directory has no files for the nodes that the first operator has added.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_second_operator_adds_another_node_and_removes_none() {
     let directory = TestDir::new("second-operator");
     let mut cluster = Cluster::bootstrap_groups(&directory, 3);
@@ -41,6 +42,7 @@ fn a_second_operator_adds_another_node_and_removes_none() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn an_interrupted_add_resumes_with_the_same_node() {
     let directory = TestDir::new("add-again");
     let cluster = Cluster::bootstrap_groups(&directory, 3);
@@ -56,6 +58,7 @@ fn an_interrupted_add_resumes_with_the_same_node() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn clients_find_an_added_node_at_its_new_address() {
     let directory = TestDir::new("moved");
     let mut cluster = Cluster::bootstrap(&directory, "raft");
@@ -89,6 +92,7 @@ fn clients_find_an_added_node_at_its_new_address() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn commands_reach_the_members_after_the_first_listed_node_is_removed() {
     let directory = TestDir::new("first-removed");
     let mut cluster = Cluster::bootstrap(&directory, "raft");
@@ -103,6 +107,7 @@ fn commands_reach_the_members_after_the_first_listed_node_is_removed() {
 
 /// The removed member's entry must stay in every configuration file.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn initial_member_moves_to_the_address_of_a_removed_member() {
     let directory = TestDir::new("moved-founder");
     let mut cluster = Cluster::bootstrap(&directory, "raft");
@@ -125,6 +130,7 @@ fn initial_member_moves_to_the_address_of_a_removed_member() {
 
 /// The node's `--rejoin` was interrupted, and the node was then started normally.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_node_that_its_groups_have_not_readmitted_is_not_a_healthy_voter() {
     let directory = TestDir::new("rejoin-cut-off");
     let mut cluster = Cluster::bootstrap_groups(&directory, 2);
@@ -156,6 +162,7 @@ fn a_node_that_its_groups_have_not_readmitted_is_not_a_healthy_voter() {
 
 /// The node's file lists only the initial members.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_node_rejoins_when_all_initial_members_have_been_replaced() {
     let directory = TestDir::new("rejoin-replaced");
     let mut cluster = Cluster::bootstrap(&directory, "raft");
@@ -176,6 +183,7 @@ fn a_node_rejoins_when_all_initial_members_have_been_replaced() {
 /// The initial member's file lists no peers, because all were added later. An old copy of the file
 /// lacks the peers that `--rejoin` has written there.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn the_only_initial_member_rejoins() {
     for group_count in [1, 2] {
         let directory = TestDir::new("rejoin-alone");
@@ -216,6 +224,7 @@ fn the_only_initial_member_rejoins() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn added_nodes_are_shown_without_a_majority_too() {
     let directory = TestDir::new("inspect-minority");
     let mut cluster = Cluster::bootstrap_groups(&directory, 2);
@@ -234,6 +243,7 @@ fn added_nodes_are_shown_without_a_majority_too() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_rejected_add_leaves_no_files() {
     let directory = TestDir::new("add-refused");
     let cluster = Cluster::bootstrap(&directory, "raft");
@@ -262,6 +272,7 @@ fn a_rejected_add_leaves_no_files() {
 /// External clients reach the node only by its host name, while its own file has only the listen
 /// address.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_node_that_rejoins_keeps_the_address_that_its_group_knows() {
     let directory = TestDir::new("rejoin-moved");
     let mut cluster = Cluster::bootstrap(&directory, "raft");

@@ -96,6 +96,7 @@ fn check_all_commands(cluster_kind: &str) {
 macro_rules! each_command_works_or_says_why_not {
     ($($kind:ident),*) => {$(
         #[test]
+        #[ignore = "long tier: too slow without optimization"]
         fn $kind() {
             check_all_commands(stringify!($kind));
         }
@@ -121,6 +122,7 @@ fn no_command_creates_more_members_than_a_group_can_have() {
 
 /// Every node of these services accepts calls, so a client would otherwise wait at the isolated one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_node_without_peers_rejects_a_write_definitely() {
     for (algorithm, config_line, write) in [
         ("paxos", "", kv::put(b"key", b"value")),

@@ -122,11 +122,13 @@ async fn check_backup_and_restore(algorithm: &str, other_algorithm: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_backup_of_raft_is_restored_on_any_number_of_nodes_with_its_sessions() {
     check_backup_and_restore("raft", "multipaxos").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_backup_of_multipaxos_is_restored_on_any_number_of_nodes_with_its_sessions() {
     // The algorithm's name is accepted in its usual spelling.
     check_backup_and_restore("multipaxos", "Raft").await;
@@ -158,6 +160,7 @@ fn ignores_hangup(process: &Child) -> bool {
 
 /// The backup is interrupted by Ctrl-C, or by the loss of its terminal.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn an_interrupted_backup_leaves_no_copy_of_the_data() {
     let directory = TestDir::new("backup-interrupted");
     let cluster = Cluster::bootstrap(&directory, "raft");
@@ -197,6 +200,7 @@ fn a_backup_of_a_group_without_a_log_fails_with_the_reason() {
 
 /// Regression test: the command waited ten minutes for the dead node, without any output.
 #[test]
+#[ignore = "long tier: waits for real timeouts"]
 fn a_backup_moves_to_another_node_when_its_source_dies() {
     let directory = TestDir::new("backup-failover");
     let mut cluster = Cluster::bootstrap(&directory, "raft");

@@ -23,6 +23,7 @@ gmvFUiQd4CyB1PPESFq1qdbO0fMiBw==
 ";
 
 #[test]
+#[ignore = "long tier: waits for real timeouts"]
 fn replaced_key_is_rejected_and_new_key_is_accepted() {
     let directory = TestDir::new("replaced");
     let addresses = free_addresses(1);
@@ -69,6 +70,7 @@ fn replaced_key_is_rejected_and_new_key_is_accepted() {
 
 /// The new node's configuration is written by `members --add`.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_node_that_is_added_later_rejects_revoked_certificates_too() {
     let directory = TestDir::new("revoked-added");
     let addresses = free_addresses(1);
@@ -93,6 +95,7 @@ fn a_node_that_is_added_later_rejects_revoked_certificates_too() {
 
 /// The CA's key is lost, so certificates cannot be renewed. The node keeps running throughout.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn an_authority_is_replaced_while_the_cluster_runs() {
     let directory = TestDir::new("authority");
     let addresses = free_addresses(1);

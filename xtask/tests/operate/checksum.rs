@@ -5,6 +5,7 @@ use net_quic::testing::retry;
 use tokio::task::block_in_place;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier: too slow without optimization"]
 async fn replicas_agree_under_load_on_request_and_at_intervals() {
     let directory = TestDir::new("checksum");
     let cluster = Cluster::bootstrap(&directory, "raft");

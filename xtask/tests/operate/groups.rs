@@ -45,6 +45,7 @@ async fn write_keys(client: &Client, group: GroupId, count: u64) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn all_groups_are_backed_up_and_restored_together() {
     let directory = TestDir::new("groups-backup");
     let mut old_cluster = Cluster::bootstrap_groups(&directory, 3);
@@ -95,6 +96,7 @@ async fn all_groups_are_backed_up_and_restored_together() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_partial_backup_of_groups_never_looks_complete() {
     let directory = TestDir::new("groups-partial");
     let _cluster = Cluster::bootstrap_groups(&directory, 3);
@@ -143,6 +145,7 @@ async fn a_partial_backup_of_groups_never_looks_complete() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn each_group_is_recovered_from_its_own_best_survivor() {
     let directory = TestDir::new("groups-recover");
     let mut old_cluster = Cluster::bootstrap_groups(&directory, 3);
@@ -231,6 +234,7 @@ impl Service {
 
 /// Group 0 hides the other groups from a plain status request, and no node has every group.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: waits for real timeouts"]
 async fn the_groups_of_a_service_are_found_on_all_of_its_nodes() {
     let directory = TestDir::new("groups-service");
     let addresses = free_addresses(3);

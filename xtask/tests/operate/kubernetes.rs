@@ -164,6 +164,7 @@ fn publish_secret(source: &Path, mount: &Path, version: u32) {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn pod_reads_settings_at_startup_and_reloads_certificates_from_the_secret() {
     let (pod, addresses) = (Pod::new("secret-pod"), free_addresses(1));
     let path_of = |name: &str| pod.directory.0.join(name);
@@ -234,6 +235,7 @@ kubectl() {
 "#;
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn the_rollout_fails_if_any_request_to_the_api_fails() {
     let rollout_script = include_str!("../../../docs/operating/kubernetes-rollout.sh");
     let script = format!("{FAKE_KUBECTL}{rollout_script}");

@@ -74,6 +74,7 @@ fn print_percentiles(label: &str, latencies: &[Duration]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_large_state_is_backed_up_and_no_request_fails() {
     let state_mebibytes: u64 = env::var("STATE_MIB").map_or(16, |text| text.parse().unwrap());
     let directory = TestDir::new("large");

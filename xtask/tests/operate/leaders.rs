@@ -43,6 +43,7 @@ fn remains_leader(leader: u64) -> impl FnMut(&[u64], Duration) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: waits for real timeouts"]
 async fn preferred_node_becomes_leader_once_and_remains_leader() {
     let directory = TestDir::new("leaders");
     let mut cluster = Cluster::bootstrap(&directory, "raft");
@@ -77,6 +78,7 @@ async fn preferred_node_becomes_leader_once_and_remains_leader() {
 
 /// Otherwise its groups would always prefer the initial members.
 #[test]
+#[ignore = "long tier: waits for real timeouts"]
 fn a_node_that_was_added_gets_its_share_of_the_groups() {
     let directory = TestDir::new("leaders-added");
     let mut cluster = Cluster::bootstrap_groups(&directory, 4);

@@ -100,6 +100,7 @@ async fn two_blank_disks_form_no_cluster(algorithm: &str, config_line: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn two_blank_disks_form_no_cluster_of_one_group() {
     for algorithm in ["raft", "multipaxos", "paxos"] {
         two_blank_disks_form_no_cluster(algorithm, "").await;
@@ -107,6 +108,7 @@ async fn two_blank_disks_form_no_cluster_of_one_group() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn two_blank_disks_form_no_cluster_of_many_groups() {
     for algorithm in ["raft", "multipaxos"] {
         two_blank_disks_form_no_cluster(algorithm, "groups = 3").await;
@@ -114,12 +116,14 @@ async fn two_blank_disks_form_no_cluster_of_many_groups() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn two_blank_disks_form_no_cluster_of_shards() {
     two_blank_disks_form_no_cluster("twophase", "shards = 2").await;
 }
 
 /// The nodes are idle: no write has to fail for them to notice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_node_exits_when_its_data_directory_is_deleted() {
     let cluster_kinds = [
         ("raft", ""),

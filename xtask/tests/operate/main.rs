@@ -26,12 +26,13 @@ mod program;
 mod readmitted;
 mod recover;
 mod reload;
+mod restarts;
+mod rolling_upgrade;
 mod service;
 mod settings;
 mod shards;
 mod signals;
 mod systemd;
 mod transactions;
-mod upgrade;
 
 use program::program;

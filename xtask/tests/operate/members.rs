@@ -8,6 +8,7 @@ const CONFIG_ARGS: [&str; 2] = ["--config", "old/node-1.toml"];
 
 /// The file lists only the three initial members, and an operator keeps using it for years.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn the_file_of_an_initial_member_shows_the_current_members() {
     let directory = TestDir::new("members");
     let mut cluster = Cluster::bootstrap(&directory, "raft");
@@ -40,6 +41,7 @@ fn the_file_of_an_initial_member_shows_the_current_members() {
 
 /// Covers a new node, and a node whose disk is lost.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn every_group_adds_a_node() {
     let directory = TestDir::new("members-groups");
     let run = |status, args: &[&str]| directory.expect_exit(status, args);
@@ -105,6 +107,7 @@ fn every_group_adds_a_node() {
 }
 
 #[test]
+#[ignore = "long tier: waits for real timeouts"]
 fn kv_command_writes_reads_and_reports_errors() {
     let directory = TestDir::new("kv");
     let cluster = Cluster::bootstrap(&directory, "multipaxos");
@@ -120,6 +123,7 @@ fn kv_command_writes_reads_and_reports_errors() {
 
 /// An operator checks a file before SIGHUP.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn the_file_of_a_running_node_can_be_checked() {
     let directory = TestDir::new("check");
     let cluster = Cluster::bootstrap(&directory, "raft");
@@ -133,6 +137,7 @@ fn the_file_of_a_running_node_can_be_checked() {
 /// Each group has its own indexes, so the entry at which an application panicked is identified by
 /// group and index.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn wal_shows_the_entry_of_the_named_group() {
     let directory = TestDir::new("entry-group");
     let addresses = free_addresses(1);

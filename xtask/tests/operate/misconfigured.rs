@@ -68,11 +68,13 @@ async fn assert_mismatched_node_does_not_serve(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_node_with_another_number_of_shards_does_not_serve() {
     assert_mismatched_node_does_not_serve("twophase", "shards", ("shards = 4", "shards = 3")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_node_with_another_number_of_groups_does_not_serve() {
     assert_mismatched_node_does_not_serve("multipaxos", "groups", ("groups = 4", "groups = 3"))
         .await;
@@ -80,12 +82,14 @@ async fn a_node_with_another_number_of_groups_does_not_serve() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_node_with_another_algorithm_does_not_serve() {
     assert_mismatched_node_does_not_serve("raft", "algorithm", ("\"raft\"", "\"multipaxos\""))
         .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_node_with_other_settings_is_not_readmitted() {
     for (algorithm, common_line, mismatched_line, expected_error) in [
         ("twophase", "shards = 4", "shards = 5", "`shards` is 5 in this file and 4"),
@@ -113,6 +117,7 @@ async fn a_node_with_other_settings_is_not_readmitted() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn the_check_follows_the_references_in_the_node_file() {
     let (directory, addresses) = (TestDir::new("references"), free_addresses(1));
     directory.expect_exit(0, &["found", "old", "--at", &join_addresses(&addresses)]);

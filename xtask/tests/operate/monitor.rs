@@ -51,6 +51,7 @@ fn sum_metric(pages: &[String], name: &str) -> f64 {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn metrics_and_leadership_transfers_are_per_group() {
     let directory = TestDir::new("monitored-groups");
     let node_addresses = free_addresses(3);
@@ -106,6 +107,7 @@ fn a_node_without_the_leaders_of_its_shards_is_not_ready() {
 
 /// Regression test: these nodes were always ready, because they elect no leader.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_node_without_elections_is_ready_only_while_it_reaches_the_nodes_that_it_needs() {
     for (algorithm, reason) in [
         ("paxos", "a quorum: no connection to nodes 1, 3"),
@@ -136,6 +138,7 @@ fn a_node_without_elections_is_ready_only_while_it_reaches_the_nodes_that_it_nee
 /// No transaction can begin, so an alert must fire. Nodes without a replica of the coordinator know
 /// no leader, and decide from their connections.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn no_node_shows_a_leader_when_the_coordinator_has_lost_its_majority() {
     const POLL_INTERVAL: Duration = Duration::from_millis(20);
     let directory = TestDir::new("monitored-coordinator");
@@ -190,6 +193,7 @@ async fn no_node_shows_a_leader_when_the_coordinator_has_lost_its_majority() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn nodes_report_their_health() {
     let directory = TestDir::new("monitor");
     let mut cluster = Cluster::bootstrap(&directory, "raft");

@@ -153,11 +153,14 @@ fn duplicate_address_prevents_startup_only_with_fixed_members() {
     drop(node);
 }
 
-/// This happens after the node has run as root once. Root itself may write everywhere.
+/// This happens after the node has run as root once.
 #[test]
 fn a_check_names_a_file_that_the_node_cannot_write() {
+    // Root may write everywhere. Only the programs that this thread starts lose that right.
+    #[cfg(target_os = "linux")]
     if rustix::process::geteuid().is_root() {
-        return;
+        use rustix::thread::{CapabilitySet, remove_capability_from_bounding_set};
+        remove_capability_from_bounding_set(CapabilitySet::DAC_OVERRIDE).unwrap();
     }
     let cluster = ClusterFiles::new();
     let node_args = ["node", "--config", "1.toml"];

@@ -4,6 +4,7 @@ use super::cluster::{Cluster, TestDir, free_addresses, join_addresses};
 use std::{fs, process::Command};
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_node_on_an_old_copy_stays_stopped_until_it_rejoins() {
     let directory = TestDir::new("old-copy");
     let mut cluster = Cluster::bootstrap(&directory, "raft");
@@ -32,6 +33,7 @@ fn a_node_on_an_old_copy_stays_stopped_until_it_rejoins() {
 }
 
 #[test]
+#[ignore = "long tier: waits for real timeouts"]
 fn a_cluster_is_recovered_from_snapshots_of_different_ages() {
     for (algorithm, group_count) in [("paxos", 1), ("multipaxos", 1), ("raft", 1), ("raft", 2)] {
         let directory = TestDir::new(&format!("snapshots-{algorithm}-{group_count}"));
@@ -78,6 +80,7 @@ fn a_cluster_is_recovered_from_snapshots_of_different_ages() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_node_that_was_added_in_a_restore_drill_does_not_keep_the_real_cluster_from_serving() {
     let directory = TestDir::new("grown-drill");
     let mut cluster = Cluster::bootstrap(&directory, "raft");
@@ -109,6 +112,7 @@ fn a_node_that_was_added_in_a_restore_drill_does_not_keep_the_real_cluster_from_
 }
 
 #[test]
+#[ignore = "long tier: waits for real timeouts"]
 fn recover_and_rejoin_reject_a_directory_from_a_restore_drill() {
     let directory = TestDir::new("drill-directory");
     let mut cluster = Cluster::bootstrap(&directory, "raft");

@@ -5,6 +5,7 @@ use std::fs;
 use tokio::task::block_in_place;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier: too slow without optimization"]
 async fn three_phase_commit_is_created_in_quorum_mode_and_an_older_file_warns() {
     let directory = TestDir::new("options-mode");
     let mut cluster = Cluster::bootstrap(&directory, "threephase");
@@ -29,6 +30,7 @@ async fn three_phase_commit_is_created_in_quorum_mode_and_an_older_file_warns() 
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn options_reach_a_new_member_and_mistakes_are_rejected() {
     let directory = TestDir::new("options-mistakes");
     let options_line = "options = { alpha = 16, parallel_write = false }";

@@ -10,6 +10,7 @@ use raft::Raft;
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier: too slow without optimization"]
 async fn server_rejects_the_cluster_and_backup_of_another_application() {
     let (directory, addresses) = (TestDir::new("other-application"), free_addresses(3));
     let run = |status, command_line: &str| {

@@ -18,6 +18,7 @@ fn replace_in_configs(dir: &Path, node_count: u16, from: &str, to: &str) {
 /// Otherwise keys would be routed to the wrong groups, and the original number of groups would be
 /// rejected afterwards.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn raised_group_count_is_rejected_and_reverting_keeps_the_keys() {
     let directory = TestDir::new("raised");
     let mut cluster = Cluster::bootstrap_groups(&directory, 2);
@@ -79,6 +80,7 @@ async fn assert_check_and_start_reject(
 }
 
 #[tokio::test]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_check_and_a_start_reject_the_same_changes_of_a_node_with_groups() {
     let other_algorithm = ("\"raft\"", "\"multipaxos\"", "belongs to a node of raft");
     let fewer_groups = ("groups = 3", "groups = 2", "created with groups = 3");
@@ -93,6 +95,7 @@ async fn a_check_and_a_start_reject_the_same_changes_of_a_node_with_groups() {
 }
 
 #[tokio::test]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_check_and_a_start_reject_the_same_changes_of_a_node_with_shards() {
     let more_shards = ("shards = 4", "shards = 5", "shards = 5: ");
     let no_shards = ("shards = 4\n", "workers = 0\n", "the line `shards`");

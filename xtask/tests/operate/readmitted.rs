@@ -53,6 +53,7 @@ fn rejoin_from_a_snapshot_with_one_voter(
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_rejoined_multipaxos_node_does_not_lead_alone() {
     let directory = TestDir::new("leads-alone-multipaxos");
     let cluster = rejoin_from_a_snapshot_with_one_voter(&directory, "multipaxos", 0);
@@ -65,6 +66,7 @@ fn a_rejoined_multipaxos_node_does_not_lead_alone() {
 }
 
 #[test]
+#[ignore = "long tier: waits for real timeouts"]
 fn a_rejoined_raft_node_serves_nothing_while_the_voters_are_paused() {
     let directory = TestDir::new("leads-alone-raft");
     let cluster = rejoin_from_a_snapshot_with_one_voter(&directory, "raft", 80);
@@ -91,6 +93,7 @@ fn a_rejoined_raft_node_serves_nothing_while_the_voters_are_paused() {
 }
 
 #[test]
+#[ignore = "long tier: waits for real timeouts"]
 fn a_server_is_added_and_promoted_after_all_initial_members_were_replaced() {
     for algorithm in ["multipaxos", "raft"] {
         let directory = TestDir::new(&format!("all-replaced-{algorithm}"));
@@ -116,6 +119,7 @@ fn a_server_is_added_and_promoted_after_all_initial_members_were_replaced() {
 
 /// Node 4 knows an earlier disk of node 5, and only node 5 can be elected.
 #[test]
+#[ignore = "long tier: waits for real timeouts"]
 fn a_majority_of_shards_serves_although_one_node_has_missed_a_readmission() {
     let directory = TestDir::new("missed-readmission");
     let mut cluster = bootstrap(&directory, 5, &["--shards", "2"]);

@@ -55,11 +55,13 @@ async fn recovers_without_a_majority(algorithm: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn raft_continues_from_the_best_survivor_once_the_loss_was_accepted() {
     recovers_without_a_majority("raft").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn multipaxos_continues_from_the_best_survivor_once_the_loss_was_accepted() {
     recovers_without_a_majority("multipaxos").await;
 }
@@ -135,16 +137,19 @@ async fn two_disks_are_destroyed_under_load(algorithm: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn raft_serves_again_after_two_of_three_disks_were_destroyed_under_load() {
     two_disks_are_destroyed_under_load("raft").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn multipaxos_serves_again_after_two_of_three_disks_were_destroyed_under_load() {
     two_disks_are_destroyed_under_load("multipaxos").await;
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn running_node_is_not_a_survivor() {
     let directory = TestDir::new("recover-running");
     let cluster = Cluster::bootstrap(&directory, "raft");
@@ -156,6 +161,7 @@ fn running_node_is_not_a_survivor() {
 
 /// The node's log holds only the entries after the snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_node_whose_snapshot_is_damaged_is_not_a_survivor() {
     let directory = TestDir::new("recover-damaged");
     let mut old_cluster = Cluster::bootstrap(&directory, "raft");
@@ -200,6 +206,7 @@ pub(crate) fn damage_log(data_dir: &Path, choose_record_index: impl FnOnce(usize
 /// Disks from one production batch tend to fail together, and damage to the last log may be noticed
 /// only when the other disks are lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn the_snapshot_of_a_node_with_a_damaged_log_can_be_restored() {
     let directory = TestDir::new("recover-damaged-log");
     let mut old_cluster = Cluster::bootstrap(&directory, "raft");
@@ -237,6 +244,7 @@ async fn the_snapshot_of_a_node_with_a_damaged_log_can_be_restored() {
 
 /// Every prefix of the log is a state that the node once had, and is therefore valid.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_damaged_log_without_a_snapshot_counts_up_to_the_damage() {
     let directory = TestDir::new("recover-before-damage");
     let mut old_cluster = Cluster::bootstrap(&directory, "raft");
@@ -260,6 +268,7 @@ async fn a_damaged_log_without_a_snapshot_counts_up_to_the_damage() {
 
 /// The log holds only the entries after the snapshot, so the node does not start.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_check_reports_the_missing_snapshot_that_the_log_starts_from() {
     let directory = TestDir::new("check-snapshot");
     let addresses = free_addresses(1);
@@ -300,6 +309,7 @@ fn restore_command() -> String {
 
 /// A survivor may hold half a transaction: see `RecoveryError::Shards`.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_node_with_shards_is_rejected_with_the_remedy() {
     let directory = TestDir::new("recover-shards");
     let mut old_cluster = Cluster::bootstrap_with(&directory, "twophase", "shards = 2");
@@ -314,6 +324,7 @@ fn a_node_with_shards_is_rejected_with_the_remedy() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn paxos_keeps_every_write_that_a_phase_1_quorum_holds() {
     let directory = TestDir::new("recover-paxos");
     let mut old_cluster = Cluster::bootstrap(&directory, "paxos");

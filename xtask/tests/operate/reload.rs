@@ -60,6 +60,7 @@ async fn wait_for_handshake_result(cluster: &Cluster, should_accept: bool, ident
 /// write. No request fails, no node restarts, and at the end certificates of the old authority are
 /// rejected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn nw_08_sighup_exchanges_the_authority_of_real_nodes_under_load() {
     let [old_ca, new_ca] = [ClusterId(0x5ec); 2].map(|id| ClusterCa::generate(id).unwrap());
     let (directory, addresses) = (TestDir::new("reload"), free_addresses(3));

@@ -33,6 +33,7 @@ impl StateMachine for CommandCounter {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier: too slow without optimization"]
 async fn nodes_of_a_service_are_reached_by_its_directory() {
     let directory = TestDir::new("service");
     let mut cluster = TestCluster::<Raft, _>::start(3, |_, _| CommandCounter::default()).await;

@@ -54,11 +54,13 @@ async fn change_settings_under_load(algorithm: &str, option: &str, timeout_divis
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn timeouts_and_limits_of_raft_change_without_a_restart() {
     change_settings_under_load("raft", "election_timeout", 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn timeouts_and_limits_of_multipaxos_change_without_a_restart() {
     change_settings_under_load("multipaxos", "heartbeat", 3).await;
 }
@@ -109,6 +111,7 @@ async fn immutable_settings_are_named_at_sighup() {
 /// The operator's own copy of the file has a new setting, and overwrites the file that `--rejoin`
 /// has changed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn config_from_before_a_rejoin_is_reported_with_its_missing_lines() {
     for group_count in [1, 2] {
         let directory = TestDir::new(&format!("older-file-{group_count}"));

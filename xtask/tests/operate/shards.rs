@@ -41,6 +41,7 @@ async fn pay(client: &Client, node: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn data_survives_the_replacement_of_every_disk() {
     let directory = TestDir::new("shards-rejoin");
     let mut cluster = Cluster::bootstrap_with(&directory, "twophase", "shards = 4");
@@ -74,6 +75,7 @@ async fn data_survives_the_replacement_of_every_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn an_operator_writes_and_reads_a_key() {
     let directory = TestDir::new("shards-kv");
     let cluster = Cluster::bootstrap_with(&directory, "twophase", "shards = 4");
@@ -95,6 +97,7 @@ pub(crate) async fn read(client: &Client, keys: Vec<Bytes>) -> Vec<Item> {
 
 /// Every payment adds to all accounts, so they are equal at any moment.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn backup_under_load_is_consistent_and_restores_to_another_shard_count() {
     let directory = TestDir::new("shards-backup");
     let run = |status, args: &[&str]| block_in_place(|| directory.expect_exit(status, args));

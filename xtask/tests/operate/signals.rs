@@ -39,6 +39,7 @@ fn a_hangup_during_the_start_reloads_the_node_afterwards() {
 /// The kernel discards a signal for which the first process of a container has no handler.
 #[cfg(target_os = "linux")]
 #[test]
+#[ignore = "needs user namespaces: run `.ci/long xtask`"]
 fn sigterm_ends_a_starting_command_that_is_the_first_process_of_a_container() {
     use rustix::process::{Pid, kill_process};
 
@@ -47,12 +48,8 @@ fn sigterm_ends_a_starting_command_that_is_the_first_process_of_a_container() {
         unshare.args(["--user", "--pid", "--fork", "--kill-child", program]);
         unshare
     };
-    if !in_container("true").status().is_ok_and(|exit_status| exit_status.success()) {
-        // Bypass the output capture, so that the gate sees the line.
-        let skip_message =
-            "test pid-namespace is skipped: this user cannot create a PID namespace\n";
-        return std::io::Write::write_all(&mut std::io::stderr(), skip_message.as_bytes()).unwrap();
-    }
+    let has_namespaces = in_container("true").status().is_ok_and(|status| status.success());
+    assert!(has_namespaces, "this user cannot create a PID namespace: allow user namespaces");
     let directory = TestDir::new("first-process");
     for command in ["node", "inspect"] {
         let file = directory.0.join(command);

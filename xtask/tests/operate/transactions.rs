@@ -132,6 +132,7 @@ fn settings(dir: &ClusterDir, node: NodeId) -> node::Settings<TwoPhase> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier: too slow without optimization"]
 async fn an_operator_lists_and_settles_transactions_in_doubt() {
     let directory = TestDir::new("transactions");
     let addresses = free_addresses(3);
@@ -210,6 +211,7 @@ async fn an_operator_lists_and_settles_transactions_in_doubt() {
 
 /// `node::start` runs the same service as the server.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier: too slow without optimization"]
 async fn an_operator_lists_and_settles_the_transfers_of_the_server() {
     let (directory, addresses) = (TestDir::new("transfers"), free_addresses(3));
     let dir = ClusterDir::open_or_create(&directory.0.join("bank"), &addresses).unwrap();

@@ -9,7 +9,7 @@ use bench::{
     algorithms::{Registry, Visitor},
     harness::LogLoad,
 };
-use libtest_mimic::{Arguments, Failed, Trial};
+use libtest_mimic::{Arguments, Completion, Failed, Trial};
 use primary_backup::{DIVERGES, FORGET_LOG_ON_START, PrimaryBackup};
 use std::{
     env, fs,
@@ -39,22 +39,34 @@ fn main() -> ExitCode {
         DIVERGES.store(env::var_os(DIVERGE_VARIABLE).is_some(), Relaxed);
         return xtask::run::<TestRegistry>();
     }
+    let arguments = Arguments::from_args();
+    let runs_long_tests = arguments.ignored || arguments.include_ignored;
+    // The harness can give a reason only for a test that it has started.
+    let long_test = |name, test: fn() -> Result<(), Failed>| {
+        let run = move || {
+            if !runs_long_tests {
+                return Ok(Completion::ignored_with("long tier: too slow without optimization"));
+            }
+            test().map(|()| Completion::Completed)
+        };
+        Trial::ignorable_test(name, run).with_ignored_flag(runs_long_tests)
+    };
     let tests = [
-        Trial::test("a_study_includes_it", study_includes_the_algorithm),
+        long_test("a_study_includes_it", study_includes_the_algorithm),
         Trial::test("cost_sheet_includes_the_algorithm", cost_sheet_includes_the_algorithm),
-        Trial::test("simulator_checks_the_invariants", simulator_checks_the_invariants),
-        Trial::test(
+        long_test("simulator_checks_the_invariants", simulator_checks_the_invariants),
+        long_test(
             "algorithm_runs_on_real_nodes_and_is_reported",
             algorithm_runs_on_real_nodes_and_is_reported,
         ),
-        Trial::test(
+        long_test(
             "acknowledged_writes_that_are_lost_fail_the_check",
             acknowledged_writes_that_are_lost_fail_the_check,
         ),
         Trial::test("simulator_checks_the_contract", simulator_checks_the_contract),
         Trial::test("its_name_is_listed", unknown_algorithm_error_lists_the_registry),
     ];
-    libtest_mimic::run(&Arguments::from_args(), tests.into()).exit_code()
+    libtest_mimic::run(&arguments, tests.into()).exit_code()
 }
 
 /// Standard output of a command that succeeds, or standard error of one that fails.

@@ -61,6 +61,7 @@ fn count_failures_and_regressions(repetitions: u32, slowdown: f64, noise: f64) -
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn repetitions_detect_ten_percent_and_single_runs_fifty() {
     assert_eq!(count_failures_and_regressions(7, 1.1, 0.02), (10, 10), "seven runs");
     assert_eq!(count_failures_and_regressions(1, 1.5, 0.02), (10, 10), "one run");
@@ -68,6 +69,7 @@ fn repetitions_detect_ten_percent_and_single_runs_fifty() {
 
 /// The seconds of a run scatter around its own level, so their interval is narrower than the difference of two runs.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn equal_runs_are_never_reported_as_different() {
     for repetitions in [1, 3, 7] {
         assert_eq!(
@@ -442,6 +444,7 @@ fn rate_limited_by_the_clients_is_not_a_regression() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_longer_outage_is_worse_and_an_unending_outage_is_the_longest() {
     let verdict = |before, after| outage_verdict(&[before], &[after]);
     assert_eq!(verdict(Some(300.0), Some(6_000.0)), Some(Call::Worse));

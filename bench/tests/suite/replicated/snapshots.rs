@@ -149,6 +149,7 @@ fn cluster_with_partitioned_host(
 /// The group's log is compacted. Machines that were away for longer than the log reaches back receive a
 /// snapshot, a restarted one begins from its own, and the kept data does not grow.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_lagging_machine_catches_up_by_snapshot() {
     let options = Options::<bench::replicated::Over<raft::Raft>> {
         compact_every: 8,

@@ -240,11 +240,13 @@ fn large_history(
 const OPERATION_COUNT: usize = if cfg!(debug_assertions) { 100_000 } else { 1_000_000 };
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn many_operations_of_512_clients_are_checked_by_zones() {
     check_large_history(false);
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn many_operations_of_512_clients_are_checked_by_witness() {
     check_large_history(true);
 }

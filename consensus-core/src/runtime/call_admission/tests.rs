@@ -213,6 +213,7 @@ const FULL_LINK: Path =
     Path { work: Duration::from_millis(2), delay: Duration::from_millis(20), ..INSTANT };
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn goodput_survives_three_and_ten_times_the_capacity() {
     for (callers, body_bytes) in [(1_500, 16), (1_500, 2_000), (5_000, 64 << 10)] {
         for delay in [MS, 20 * MS, 300 * MS] {
@@ -224,6 +225,7 @@ fn goodput_survives_three_and_ten_times_the_capacity() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn groups_that_share_a_link_keep_its_queue_short() {
     for group_count in [2, 6, 12, 48, 150] {
         let source = Source { callers: 1_500, timeout: SECOND, path: FULL_LINK };
@@ -233,6 +235,7 @@ fn groups_that_share_a_link_keep_its_queue_short() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn many_groups_on_a_long_link_are_not_throttled() {
     let path = Path { delay: 300 * MS, ..INSTANT };
     let source = Source { callers: 960, timeout: 4 * SECOND, path };
@@ -241,6 +244,7 @@ fn many_groups_on_a_long_link_are_not_throttled() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn conflicts_do_not_multiply_the_load() {
     let path = Path { work: Duration::from_micros(100), delay: MS, ..INSTANT };
     let source = Source { callers: 6_000, timeout: SECOND, path };
@@ -250,6 +254,7 @@ fn conflicts_do_not_multiply_the_load() {
 
 /// A node that is short of CPU time measures its own queues as a long round trip.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn an_inflated_round_trip_does_not_multiply_the_conflicts() {
     let path = Path { work: Duration::from_micros(50), delay: MS, round_trip: 150 * MS, ..INSTANT };
     let path = Path { slow_from: Time::ZERO + SECOND, earlier_delay: 30 * MS, ..path };
@@ -259,6 +264,7 @@ fn an_inflated_round_trip_does_not_multiply_the_conflicts() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_hot_key_does_not_throttle_a_link_that_has_become_longer() {
     let (slow_from, earlier_delay) = (Time::ZERO + 11 * SECOND, 30 * MS);
     let path = Path { delay: 200 * MS, slow_from, earlier_delay, hot_percent: 20, ..INSTANT };
@@ -268,6 +274,7 @@ fn a_hot_key_does_not_throttle_a_link_that_has_become_longer() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn conflicts_do_not_throttle_a_link_that_has_become_longer() {
     for (earlier_delay, delay) in [(30 * MS, 200 * MS), (100 * MS, 300 * MS)] {
         let path = Path { delay, slow_from: Time::ZERO + 11 * SECOND, earlier_delay, ..INSTANT };
@@ -455,6 +462,7 @@ fn a_quiet_source_is_served_beside_an_overload() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_slow_path_is_not_an_overload() {
     for (delay_millis, timeout) in [(80, SECOND), (300, SECOND), (700, SECOND), (1_000, 9 * SECOND)]
     {
@@ -471,6 +479,7 @@ fn a_slow_path_is_not_an_overload() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_stall_is_not_an_overload() {
     for (delay_millis, stall_millis) in [(40, 300), (200, 500), (350, 800), (350, 1_200)] {
         let path = Path { delay: delay_millis * MS, stall: stall_millis * MS, ..INSTANT };
@@ -501,6 +510,7 @@ fn large_calls_survive_the_slow_start_of_a_long_link() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_disk_that_becomes_slow_fails_no_call() {
     for (delay_millis, stall_millis) in
         [(100, 0), (400, 0), (400, 500), (400, 1_000), (700, 0), (1_200, 0)]
@@ -514,6 +524,7 @@ fn a_disk_that_becomes_slow_fails_no_call() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_slow_disk_that_stalls_fails_no_call() {
     let stalls = [(200, 400), (200, 1_200), (300, 600), (400, 1_000), (500, 800), (600, 600)];
     for (delay_millis, stall_millis) in stalls {

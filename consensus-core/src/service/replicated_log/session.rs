@@ -529,6 +529,7 @@ mod tests {
 
     /// Otherwise no command could be applied while the sessions are being written.
     #[test]
+    #[ignore = "long tier: too slow without optimization"]
     fn a_session_snapshot_is_immutable_and_a_command_copies_few_sessions() {
         let mut sessions = Sessions::new(135_000);
         for client in 0..100_000 {

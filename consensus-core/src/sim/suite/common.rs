@@ -11,7 +11,7 @@ use std::println;
 /// complete 10,000 operations, which takes up to 300 of them. Returns the sum of their counts.
 pub fn seeds_keep_every_guarantee<A: Algorithm>(seeds: Range<u64>) -> Outcome {
     let total_outcome = hold::<A>(seeds, &Settings::default(), &|_| {});
-    total_outcome.assert_busy(12, super::scaled(10_000));
+    total_outcome.assert_busy(12, 10_000);
     total_outcome
 }
 

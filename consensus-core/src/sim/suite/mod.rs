@@ -15,22 +15,15 @@ pub mod common;
 pub mod register;
 pub mod replicated_log;
 pub mod snapshots;
+mod tier;
 
-/// Scales a number of seeds, or a total that those seeds must reach, by the environment variable
-/// `TEST_SEED_PERCENT`. Without the variable, returns `full_count`.
-#[doc(hidden)]
-#[must_use]
-pub fn scaled(full_count: u64) -> u64 {
-    let Ok(text) = std::env::var("TEST_SEED_PERCENT") else {
-        return full_count;
-    };
-    let percent: std::num::NonZeroU64 =
-        text.parse().expect("TEST_SEED_PERCENT must be a whole number above 0");
-    (full_count * percent.get()).div_ceil(100)
-}
+#[allow(deprecated)]
+pub use super::compat::scaled;
+pub use tier::{is_long_tier, tier_seeds};
 
 /// Defines one test for each listed function of a module of [`suite`](crate::sim::suite). A
-/// function with a second type parameter is listed as `name::<Type>(…)`.
+/// function with a second type parameter is listed as `name::<Type>(…)`. Attributes such as
+/// `#[ignore]` may precede it.
 ///
 /// ```text
 /// consensus_core::contract_tests! { common for MyProtocol:
@@ -40,8 +33,9 @@ pub fn scaled(full_count: u64) -> u64 {
 /// ```
 #[macro_export]
 macro_rules! contract_tests {
-    ($suite:ident for $algorithm:ty: $($name:ident $(::<$type:ty>)? ($($argument:expr),*);)*) => {
+    ($suite:ident for $algorithm:ty: $($(#[$attribute:meta])* $name:ident $(::<$type:ty>)? ($($argument:expr),*);)*) => {
         $(#[test]
+        $(#[$attribute])*
         fn $name() {
             $crate::sim::suite::$suite::$name::<$algorithm $(, $type)?>($($argument),*);
         })*

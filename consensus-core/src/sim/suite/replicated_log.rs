@@ -1,5 +1,6 @@
 //! Tests for replicated logs. An `adjust` parameter changes the options that a seed has drawn.
 
+use super::{is_long_tier, tier_seeds};
 use crate::{
     Algorithm, ClientId, DiskId, Input, Members, NodeId, Sequence, Token,
     contract::replicated_log::{
@@ -89,16 +90,20 @@ pub fn members_and_leaders_may_change_under_faults<A: LogProtocol>(
 /// `adjust` must make snapshots frequent, and retain no entries for lagging followers.
 pub fn lagging_nodes_catch_up_by_snapshots<A: LogProtocol>(adjust: fn(&mut A::Options)) {
     let run_seed = |seed| run_with::<A>(seed, &Settings::default(), &adjust, None);
-    let (taken_count, received_count) = check_and_sum((0..100).map(run_seed)).snapshots;
-    assert!(taken_count > 1_000 && received_count > 60, "{taken_count}, {received_count}");
+    let (taken_count, received_count) = check_and_sum(tier_seeds(0..100).map(run_seed)).snapshots;
+    if is_long_tier() {
+        assert!(taken_count > 1_000 && received_count > 60, "{taken_count}, {received_count}");
+    }
 }
 
 /// From seed 10,000 on, half of the seeds keep only a few entries in memory, or none. Followers,
 /// candidates and restarted nodes then get their entries from the disk.
 pub fn logs_may_be_evicted_from_memory_under_faults<A: LogProtocol>(seeds: Range<u64>) {
     let total_outcome = hold::<A>(seeds, &Settings::default(), &|_| {});
-    let disk_read_count = total_outcome.checks["evicted entries are on disk"];
-    assert!(disk_read_count > 2_000, "only {disk_read_count} reads");
+    if is_long_tier() {
+        let disk_read_count = total_outcome.checks["evicted entries are on disk"];
+        assert!(disk_read_count > 2_000, "only {disk_read_count} reads");
+    }
 }
 
 fn with_operator<'a, A: LogProtocol>() -> RunOptions<'a, A> {
@@ -152,8 +157,10 @@ fn check_replacements<A: LogProtocol>(
 /// An operator changes members, replaces disks, backs up and restores.
 pub fn any_history_of_members_and_disks_keeps_every_guarantee<A: LogProtocol>(seeds: Range<u64>) {
     let action_counts = simulate_seeds(seeds, |_| with_operator::<A>()).operated;
-    for (name, count) in action_counts.counts() {
-        assert!(count >= 5 || name == "quorum_lost", "{name}: {action_counts:?}");
+    if is_long_tier() {
+        for (name, count) in action_counts.counts() {
+            assert!(count >= 5 || name == "quorum_lost", "{name}: {action_counts:?}");
+        }
     }
 }
 
@@ -161,10 +168,12 @@ pub fn any_history_of_members_and_disks_keeps_every_guarantee<A: LogProtocol>(se
 pub fn any_history_on_hosts_of_groups_keeps_every_guarantee<A: LogProtocol>(seeds: Range<u64>) {
     let seed_count = seeds.end - seeds.start;
     let action_counts = simulate_seeds(seeds, |_| with_operator::<A>().with_groups(3)).operated;
-    assert!(
-        action_counts.readmitted > seed_count && action_counts.restored > 0,
-        "{action_counts:?}"
-    );
+    if is_long_tier() {
+        assert!(
+            action_counts.readmitted > seed_count && action_counts.restored > 0,
+            "{action_counts:?}"
+        );
+    }
 }
 
 /// The seed also determines the operator's actions.
@@ -209,7 +218,7 @@ pub fn quiescent_groups_keep_every_guarantee_under_faults<A: LogProtocol>(
 ) {
     // How often leaders have woken, and how often they have quiesced.
     let wake_and_quiesce_counts = Rc::new([Cell::new(0_u64), Cell::new(0)]);
-    check_and_sum((0..super::scaled(400)).map(|seed| {
+    check_and_sum(tier_seeds(0..400).map(|seed| {
         let enable_quiescence: fn(&mut A) = match seed % 3 {
             0 => |node| node.may_rest(0),
             1 => |node| node.may_rest(1),
@@ -232,10 +241,12 @@ pub fn quiescent_groups_keep_every_guarantee_under_faults<A: LogProtocol>(
         let adjust = if seed.is_multiple_of(2) { adjust } else { |_: &mut A::Options| {} };
         simulate(seed, options.with_adjustment(adjust).with_quiescence(enable_quiescence)).outcome
     }));
-    assert!(
-        wake_and_quiesce_counts.iter().all(|count| count.get() > super::scaled(1_000)),
-        "{wake_and_quiesce_counts:?}"
-    );
+    if is_long_tier() {
+        assert!(
+            wake_and_quiesce_counts.iter().all(|count| count.get() > 1_000),
+            "{wake_and_quiesce_counts:?}"
+        );
+    }
 }
 
 /// The change could remove the node that is about to lead.

@@ -72,6 +72,7 @@ fn compare_with_a_b_tree<const HASH_COUNT: u64>() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn behaves_like_a_b_tree_whatever_the_hashes_and_the_order_of_insertion() {
     compare_with_a_b_tree::<{ u64::MAX }>();
     compare_with_a_b_tree::<500>();
@@ -79,6 +80,7 @@ fn behaves_like_a_b_tree_whatever_the_hashes_and_the_order_of_insertion() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn grows_to_a_million_keys_in_small_steps() {
     let mut map = HashedMap::<Key<{ u64::MAX }>, ()>::new();
     for key in (0..1_000_000).map(Key) {

@@ -1,6 +1,6 @@
 //! Nodes, compiled here once for each algorithm of this repository.
 //!
-//! The commands of `consensus-node` and `xtask` run once each, so the profiles `dev` and `xtask`
+//! The commands of `consensus-node` and `xtask` run once each, so the profiles `long` and `xtask`
 //! build them without optimisation, in a quarter of the time.
 //! If a generic function is `#[inline(never)]`, rustc links a
 //! dependency's instance of it instead of compiling it again. A node that is started through

@@ -214,22 +214,26 @@ fn twophase_options() -> twophase::Options {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn paxos_stays_flat() {
     node_stays_flat::<paxos::Paxos>(paxos::Options::default());
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn multipaxos_stays_flat() {
     let options = multipaxos::Options { keep_bytes: SNAPSHOT_BYTES, ..Default::default() };
     log_stays_flat::<multipaxos::MultiPaxos>(options);
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn raft_stays_flat() {
     log_stays_flat::<raft::Raft>(raft_options());
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn groups_stay_flat() {
     stays_flat(Workload::Puts, 2, async |dir, id| {
         let host = dir.start_host(dir.host_settings(id)?).await?;
@@ -244,11 +248,13 @@ fn groups_stay_flat() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn twophase_stays_flat() {
     node_stays_flat::<twophase::TwoPhase>(twophase_options());
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn threephase_stays_flat() {
     node_stays_flat::<threephase::ThreePhase>(threephase::Options {
         remembered_max: ENTRIES_MAX,
@@ -258,6 +264,7 @@ fn threephase_stays_flat() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_replicated_coordinator_stays_flat() {
     node_stays_flat::<OverRaft>(replicated::Options {
         group: raft_options(),
@@ -269,6 +276,7 @@ fn a_replicated_coordinator_stays_flat() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn shards_stay_flat() {
     node_stays_flat::<OverShards>(sharded::Options {
         group: raft_options(),

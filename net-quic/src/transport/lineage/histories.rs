@@ -369,6 +369,7 @@ fn explore(rules: Rules) -> Result<usize, String> {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn no_majority_is_stopped_and_no_witness_admits_a_copy_or_its_partner() {
     let state_count = explore(RULES).unwrap();
     println!("{state_count} states");
@@ -376,6 +377,7 @@ fn no_majority_is_stopped_and_no_witness_admits_a_copy_or_its_partner() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn simpler_rules_fail() {
     let rules: [(StopRule, &str); 3] = [
         // Release 0.1.3 believes every accuser.

@@ -153,6 +153,7 @@ async fn a_queued_snapshot_does_not_count_as_failed() {
 /// Regression test: over a slow link, the snapshots for all groups of a returning node exhausted
 /// the connection's flow control window, and the node missed its leaders' heartbeats.
 #[tokio::test]
+#[ignore = "long tier: too slow without optimization"]
 async fn stalled_snapshots_do_not_block_messages() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();

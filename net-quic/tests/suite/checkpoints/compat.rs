@@ -83,6 +83,7 @@ async fn released_functions_recover_one_group() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier: too slow without optimization"]
 async fn released_functions_recover_many_groups() {
     let ((dir, old_cluster), states) = (create_old_cluster(), Default::default());
     assert_eq!(increment_groups(&old_cluster, &states).await, ["1", "1"]);

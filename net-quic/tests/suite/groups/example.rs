@@ -21,6 +21,7 @@ use tempfile::TempDir;
 
 /// Otherwise its supervisor could not restart it.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn the_example_ends_with_a_message_when_its_disk_fails() {
     let temp_dir = TempDir::new().unwrap();
     let dir = temp_dir.path().join("cluster");
@@ -62,6 +63,7 @@ fn the_example_ends_with_a_message_when_its_disk_fails() {
 }
 
 #[tokio::test]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_group_that_the_example_cannot_start_leaves_the_others_serving() {
     let temp_dir = TempDir::new().unwrap();
     let dir = temp_dir.path().join("cluster");

@@ -99,6 +99,7 @@ async fn check_full_leader_transfers_leadership<A: LogProtocol>() {
 
 /// Otherwise all groups that the node leads would stall, although the other nodes have space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_leader_whose_disk_is_full_hands_each_of_its_groups_to_a_node_with_room() {
     check_full_leader_transfers_leadership::<Raft>().await;
     check_full_leader_transfers_leadership::<MultiPaxos>().await;
@@ -133,6 +134,7 @@ async fn check_reads_succeed_with_full_disks<A: LogProtocol>() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_group_most_of_whose_disks_are_full_serves_reads() {
     check_reads_succeed_with_full_disks::<Raft>().await;
     check_reads_succeed_with_full_disks::<MultiPaxos>().await;

@@ -27,6 +27,7 @@ async fn start_replica(host: &Host, group: u32, snapshot_bytes: usize) -> Replic
 /// The groups share a log that is truncated only from the front, so a few entries without a
 /// snapshot would pin it forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_quiet_group_does_not_pin_the_shared_log() {
     let cluster = TestDir::formatted_separately(1);
     let dir = cluster.data(NODE);

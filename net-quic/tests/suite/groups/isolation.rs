@@ -20,6 +20,7 @@ fn group_state(hosts: &Hosts, id: u16, group: u32) -> Option<GroupState> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_panic_of_one_application_leaves_the_other_groups_serving() {
     let mut hosts = Hosts::start().await;
     hosts.start_groups(1..=3).await;
@@ -82,6 +83,7 @@ async fn a_query_at_which_the_application_panics_is_rejected_and_hurts_no_replic
 
 /// All groups share a client's connection to a node, where abandoned requests stay in flight.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn calls_to_applications_that_hang_leave_room_for_calls_to_other_groups() {
     let limits = net_quic::Limits { calls: 16, ..net_quic::Limits::default() };
     let mut hosts = Hosts::start_with(limits).await;
@@ -114,6 +116,7 @@ async fn calls_to_applications_that_hang_leave_room_for_calls_to_other_groups() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn applications_that_hang_leave_the_other_groups_serving() {
     let mut hosts = Hosts::start().await;
     // More hung groups than threads.

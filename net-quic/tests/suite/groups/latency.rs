@@ -1,5 +1,5 @@
 //! The latency of healthy groups beside a group whose application hangs, panics or lags.
-//! `HOSTED_ROUNDS=9 cargo test -p net-quic --test suite groups::latency -- --nocapture` prints it.
+//! `HOSTED_ROUNDS=9 .ci/long net-quic groups::latency --nocapture` prints it.
 
 use super::hosts::{Hosts, SHORT_TIMEOUT, add, open_session};
 use futures_util::future::join_all;
@@ -48,6 +48,7 @@ async fn call_forever(mut session: Session, command: Option<&'static str>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn healthy_groups_execute_every_call_beside_one_that_hangs_panics_or_lags() {
     let round_count =
         env::var("HOSTED_ROUNDS").map_or(1, |round_count| round_count.parse().unwrap());

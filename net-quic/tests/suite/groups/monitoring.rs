@@ -85,6 +85,7 @@ async fn a_host_without_groups_shows_when_its_certificate_expires() {
 /// Otherwise a load balancer would stop routing to its other groups, and an alert would never
 /// clear.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_node_that_one_group_has_removed_is_ready_and_not_behind() {
     let mut hosts = Hosts::start().await;
     hosts.start_groups([7, 8]).await;
@@ -138,6 +139,7 @@ async fn a_host_continues_without_its_handle_until_its_last_replica_has_ended() 
 
 /// Otherwise the alert for lost peers would never clear.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn an_initial_member_removed_from_all_groups_is_not_a_lost_peer() {
     let mut hosts = Hosts::start().await;
     hosts.start_groups([7, 8]).await;

@@ -29,6 +29,7 @@ async fn start_replica(
 
 /// The other hosts accept the new disk's connection, and messages of group 0 name no replica.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn an_empty_disk_votes_only_in_groups_that_have_readmitted_it() {
     in_virtual_time(async {
         let cluster = TestDir::new(3);
@@ -174,6 +175,7 @@ fn a_host_in_memory_does_not_vote_again_after_a_restart() {
 
 /// The other hosts know its earlier disk, and were down when that was replaced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_disk_replaced_before_bootstrap_counts_as_the_initial_members() {
     let mut hosts = Hosts::start().await;
     for id in [1, 2] {
@@ -208,6 +210,7 @@ async fn a_disk_replaced_before_bootstrap_counts_as_the_initial_members() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_host_is_added_and_another_comes_back_with_an_empty_disk() {
     let cluster = TestDir::new(3);
     let node_4_address = free_addresses(1)[0];
@@ -284,6 +287,7 @@ async fn add_node_4(hosts: &mut Hosts, groups: [GroupId; 2]) {
 /// The lagging host's log still lists the previous disk. If the host rejected the leader's
 /// messages, it would never learn of the new disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_host_that_missed_a_disk_replacement_follows_the_leader_on_the_new_disk() {
     let mut hosts = Hosts::start().await;
     let (groups, node_4) = ([GroupId(0), GROUP], NodeId(4));

@@ -6,6 +6,7 @@ use consensus_core::{GroupId, NodeId, runtime::Management};
 use net_quic::{Client, Limits, Role, member, node::ReplicaSettings};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_client_finds_the_leader_on_a_node_that_belongs_to_its_group_alone() {
     let mut hosts = Hosts::start().await;
     let initial_addresses = hosts.addresses.clone();

@@ -14,6 +14,7 @@ const GROUP: GroupId = GroupId(7);
 /// Node 3 removes its replica without a membership change and starts another, and node 2 stops. The
 /// leader must not count the new replica in place of the one that made promises.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
     in_virtual_time(async {
         let mut hosts = Hosts::start().await;
@@ -64,6 +65,7 @@ fn a_replica_that_comes_back_does_not_vote_on_old_promises() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_removed_group_stays_removed_after_a_restart() {
     let mut hosts = Hosts::start().await;
     hosts.start_groups([7, 8]).await;

@@ -1,5 +1,5 @@
 //! The cost of a group.
-//! `HOSTED_GROUPS=1000 cargo test -p net-quic --test suite scale -- --nocapture` prints it.
+//! `HOSTED_GROUPS=1000 .ci/long net-quic groups::scale --nocapture` prints it.
 
 use super::hosts::{Hosts, INITIAL_MEMBERS, Sum, add, open_session};
 use crate::cluster::in_virtual_time;
@@ -45,6 +45,7 @@ async fn start_all(host: &Host, group_count: u32) -> Result<Vec<ReplicaNode<Raft
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn groups_that_start_together_all_serve() {
     let requested_group_count = env::var("HOSTED_GROUPS").ok();
     let group_count: u32 =
@@ -93,6 +94,7 @@ async fn groups_that_start_together_all_serve() {
 
 /// Members of idle groups send nothing, and each pair of nodes only periodic liveness probes.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn idle_groups_quiesce_and_wake_on_request() {
     in_virtual_time(async {
         let mut hosts = Hosts::start().await;

@@ -51,6 +51,7 @@ fn segments(single_host: &SingleHost) -> Vec<OsString> {
 /// A command that panics the application stops its group on every node. If that pinned the log, all
 /// disks would fill at about the same time and stop all groups.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_group_without_a_replica_does_not_make_the_log_grow() {
     const STOPPED_GROUPS: [u32; 2] = [1, 3];
     let single_host = SingleHost::new();
@@ -97,6 +98,7 @@ async fn a_group_without_a_replica_does_not_make_the_log_grow() {
 
 /// Tokio's blocking pool has a limited number of threads.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn applications_that_hold_every_thread_do_not_block_the_shutdown_of_a_host() {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)

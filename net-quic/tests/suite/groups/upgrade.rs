@@ -12,6 +12,7 @@ use raft::Raft;
 use std::{fs, net::UdpSocket};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_single_group_directory_opens_as_a_host_with_group_zero() {
     let mut hosts = Hosts::start().await;
     for id in 1..=3 {

@@ -2,7 +2,7 @@
 
 use super::*;
 use consensus_core::sim::may_crash;
-use consensus_core::sim::suite::scaled;
+use consensus_core::sim::suite::{is_long_tier, tier_seeds};
 use std::{cell::RefCell, rc::Rc};
 
 /// A node's disk: the state, its applied index, and the newest results.
@@ -169,19 +169,24 @@ impl StateMachine for OnDiskStore {
 
 #[test]
 fn a_state_on_disk_has_each_command_applied_once() {
-    let totals = OnDiskStore::machine_test(None).hold::<Raft>(0..scaled(500));
+    let totals = OnDiskStore::machine_test(None).hold::<Raft>(tier_seeds(0..500));
     println!("{} events, {:?}, {:?}", totals.events, totals.snapshots, totals.checks);
-    assert!(totals.checks["replicas have the same state"] > scaled(50_000));
-    assert!(totals.checks[CRASH_CHECK_NAME] > scaled(10));
+    if is_long_tier() {
+        assert!(totals.checks["replicas have the same state"] > 50_000);
+        assert!(totals.checks[CRASH_CHECK_NAME] > 10);
+    }
 }
 
 #[test]
 fn replicas_on_disk_agree_whether_flushes_are_immediate_or_lag() {
     for flush_mode in [FlushMode::Immediately, FlushMode::Lagging] {
-        let totals = OnDiskStore::machine_test_with(None, flush_mode).hold::<Raft>(0..100);
+        let totals =
+            OnDiskStore::machine_test_with(None, flush_mode).hold::<Raft>(tier_seeds(0..100));
         println!("{:?}, {:?}", totals.snapshots, totals.checks);
-        let (stored_count, received_count) = totals.snapshots;
-        assert!(stored_count > 500 && received_count > 10, "{:?}", totals.snapshots);
+        if is_long_tier() {
+            let (stored_count, received_count) = totals.snapshots;
+            assert!(stored_count > 500 && received_count > 10, "{:?}", totals.snapshots);
+        }
     }
 }
 
@@ -206,8 +211,10 @@ fn the_crash_check_is_not_counted_without_a_may_crash_call() {
 
 #[test]
 fn with_copies_restores_a_state_on_disk_from_each_snapshot() {
-    let totals = OnDiskStore::machine_test(None).with_copies().hold::<Raft>(0..100);
-    assert!(totals.checks["snapshots restore the state"] > 100);
+    let totals = OnDiskStore::machine_test(None).with_copies().hold::<Raft>(tier_seeds(0..100));
+    if is_long_tier() {
+        assert!(totals.checks["snapshots restore the state"] > 100);
+    }
 }
 
 /// No node need be sent a snapshot for it.

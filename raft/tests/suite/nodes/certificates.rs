@@ -7,6 +7,7 @@ use std::{fs, time::Duration};
 
 /// Nodes and clients load renewed certificates from their directory without a restart.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn nodes_and_clients_outlive_their_certificates() {
     in_virtual_time(async {
         let group = Group::new();

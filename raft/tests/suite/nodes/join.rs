@@ -9,6 +9,7 @@ use net_quic::{SessionOptions, processes::free_addresses};
 use raft::Raft;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_node_joins_by_one_call_and_counts_after_another_is_removed() {
     let group = Group::new();
     let slots = [(); 4].map(|()| Slots::default());

@@ -30,6 +30,7 @@ async fn until_log_memory_within(node: &ReplicaNode<Raft>, bytes_max: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn evicted_entries_reach_a_late_follower_and_a_restarted_state_machine() {
     let group = Group::new();
     let slots: [Slots; 3] = Default::default();

@@ -10,6 +10,7 @@ use consensus_core::{
 
 /// RF-54 on real nodes: once a write is acknowledged, a read at any node returns its value.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn rf54_every_node_returns_the_latest_acknowledged_write() {
     let group = Group::new();
     let limits = Limits { reads_anywhere: true, ..Limits::default() };

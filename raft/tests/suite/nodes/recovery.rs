@@ -84,6 +84,7 @@ async fn assert_session_continues(cluster: &ClusterDir, node_count: usize, last_
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_group_continues_from_a_backup_and_from_a_survivor_and_does_nothing_twice() {
     in_virtual_time(async {
         let directory = TempDir::new().unwrap();

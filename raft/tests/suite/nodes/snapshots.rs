@@ -23,6 +23,7 @@ fn states_are_equal(first: &Slots, other: &Slots) -> bool {
 /// RF-8x on real nodes: the entries that a follower missed are compacted in every log. It still
 /// catches up, forms a quorum with another node, and restarts from the received snapshot.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_follower_that_was_away_catches_up_through_a_snapshot() {
     let group = Group::new();
     let slots: [Slots; 3] = Default::default();
@@ -65,6 +66,7 @@ async fn a_follower_that_was_away_catches_up_through_a_snapshot() {
 
 /// S15.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_node_whose_snapshot_is_damaged_stops_and_names_the_file() {
     let group = Group::new();
     let slots: [Slots; 2] = Default::default();
@@ -93,6 +95,7 @@ async fn a_node_whose_snapshot_is_damaged_stops_and_names_the_file() {
 
 /// RF-85: an interrupted transfer resumes at its offset, and meanwhile no other node is elected.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn an_interrupted_transfer_resumes_at_its_offset() {
     in_virtual_time(async {
         let throttle_transfers = |settings: &mut Settings<Raft>| {

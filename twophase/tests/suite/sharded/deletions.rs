@@ -66,6 +66,7 @@ fn delete(key: &Bytes) -> Step {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_store_whose_keys_come_and_go_does_not_grow() {
     let mut client = Client::new(8);
     let key = |number: usize| Bytes::from(format!("{number:04000}"));

@@ -118,6 +118,7 @@ fn a_checkpoint_directly_after_a_rewrite_frees_the_copy() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_machine_receives_no_snapshot_until_it_fits() {
     let mut cluster = cluster_with_pinned_logs(|cluster| {
         (1..=2).for_each(|machine| cluster.cut(machine, 3));

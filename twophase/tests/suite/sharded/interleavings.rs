@@ -63,6 +63,7 @@ fn a_read_concurrent_with_a_transfer_sees_the_whole_transfer() {
 /// Each round of the read finds newer versions, and so would a transaction that expects those
 /// versions.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_read_completes_while_others_write_without_a_pause() {
     let (mut cluster, [first_leader, second_leader, reader]) =
         cluster_with_spread_leaders(&ShardOptions::default());
@@ -243,6 +244,7 @@ fn disconnected_leaders_relay_through_a_third_machine() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_link_that_is_cut_in_one_direction_is_bypassed_too() {
     transact_around_a_cut(&[(1, 0)]);
     transact_around_a_cut(&[(0, 1)]);

@@ -148,6 +148,7 @@ impl Load {
 /// The log takes one byte per byte, and checkpoints two thirds. A snapshot of each checkpoint would
 /// add another two thirds.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn the_state_is_written_once_per_checkpoint() {
     assert_written_once(Load::new(1), 4.5);
     // A checkpoint is overtaken by other records.
@@ -170,6 +171,7 @@ fn assert_written_once(mut load: Load, log_ratio_max: f64) {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_quiet_shard_is_rewritten_rarely_but_does_not_pin_the_log() {
     let mut load = Load::new(1);
     load.write_all_keys(&[1, 2, 3], |_| {});
@@ -186,6 +188,7 @@ fn a_quiet_shard_is_rewritten_rarely_but_does_not_pin_the_log() {
 /// The snapshot that the machine receives has no records. They follow as entries, which the leaders
 /// read back from their disks.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_machine_that_missed_checkpoints_catches_up_and_hosts_all_shards() {
     let mut load = Load::new(SMALL_MEMORY_SEED);
     load.write_all_keys(&[1, 2, 3], |_| {});
@@ -221,6 +224,7 @@ fn a_machine_that_missed_checkpoints_catches_up_and_hosts_all_shards() {
 /// A machine is silent while it recovers a shard. If that caused an
 /// election, the next leader would be silent for just as long.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn the_leader_of_a_large_shard_may_pause_for_longer() {
     let keeps_host = |mebibytes: u8| {
         let mut load = Load::new(1);
@@ -245,6 +249,7 @@ fn the_leader_of_a_large_shard_may_pause_for_longer() {
 
 /// Sent through the window of proposals, the checkpoint would delay a commit by eight round trips.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn commits_do_not_wait_for_a_checkpoint() {
     const KEY_COUNT: usize = 32;
     let mut load = Load::new(1);
@@ -272,6 +277,7 @@ fn commits_do_not_wait_for_a_checkpoint() {
 
 /// On a slow link, commits would wait for as long as one long entry takes to cross it.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_checkpoint_that_fits_into_one_message_is_still_written_in_small_parts() {
     let mut load = Load::new(1);
     let longest_record_bytes = |load: &Load| {
@@ -290,6 +296,7 @@ fn a_checkpoint_that_fits_into_one_message_is_still_written_in_small_parts() {
 
 /// Appends reveal a commit that is lost or applied twice.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_host_may_fail_during_a_background_checkpoint() {
     let mut load = Load::with_background_checkpoints();
     let [journal_key, ..] = super::cluster::one_key_per_shard();

@@ -46,6 +46,7 @@ fn write_latencies(round_trip: Duration, has_reads: bool) -> Vec<Duration> {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_write_does_not_wait_for_the_reply_to_an_earlier_read() {
     for round_trip in [80, 280, 600, 1_500].map(Duration::from_millis) {
         assert_eq!(write_latencies(round_trip, true), write_latencies(round_trip, false));
@@ -96,6 +97,7 @@ fn mean_transfer_latency(client_count: u64, key_pair_count: u64) -> Duration {
 
 /// Reaching the other shard, its vote and the decision take one round trip each.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_transaction_does_not_wait_for_the_outcomes_of_unrelated_ones() {
     for client_count in [3, 60] {
         let latency = mean_transfer_latency(client_count, 10_000);

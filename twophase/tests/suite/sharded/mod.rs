@@ -26,7 +26,10 @@ use consensus_core::{
         Options, Sharded,
         store::{Operation, Outcome, Step},
     },
-    sim::{self, Keep, ListAppend, Settings, run_with, suite::scaled},
+    sim::{
+        self, Keep, ListAppend, Settings, run_with,
+        suite::{is_long_tier, tier_seeds},
+    },
 };
 use raft::Raft;
 use std::{collections::BTreeSet, ops::Range, time::Duration};
@@ -47,7 +50,7 @@ const REGRESSION_SEEDS: [u64; 4] = [1093, 1233, 2586, 2916];
 /// `SHARDED_SEEDS` chooses other seeds, for example with `3000` or `518..519`.
 fn seeds(default_count: u64) -> Range<u64> {
     let Ok(seed_range_text) = std::env::var("SHARDED_SEEDS") else {
-        return 0..default_count;
+        return tier_seeds(0..default_count);
     };
     let (first, end) = seed_range_text.split_once("..").unwrap_or(("0", &seed_range_text));
     let parse_seed = |text: &str| text.parse().expect("a number");
@@ -59,7 +62,7 @@ fn seeds(default_count: u64) -> Range<u64> {
 #[test]
 fn every_seed_is_strictly_serializable() {
     let mut totals = sim::Outcome::default();
-    for seed in seeds(scaled(100)).chain(REGRESSION_SEEDS) {
+    for seed in seeds(100).chain(REGRESSION_SEEDS.into_iter().filter(|_| is_long_tier())) {
         let outcome = run_seed(seed, &|_| {});
         let violation = &outcome.violation;
         assert!(violation.is_none(), "seed {seed}: {violation:?}\n{}", outcome.drawn);
@@ -71,7 +74,7 @@ fn every_seed_is_strictly_serializable() {
     );
     // A few named seeds need not have every fault.
     let expected_faults = [FaultKind::Kill, FaultKind::Isolate, FaultKind::Powerloss];
-    for kind in expected_faults.into_iter().filter(|_| seeds(scaled(100)).count() >= 25) {
+    for kind in expected_faults.into_iter().filter(|_| seeds(100).count() >= 25) {
         assert!(totals.faults.contains_key(&kind), "{kind} was never injected");
     }
 }
@@ -80,13 +83,15 @@ fn every_seed_is_strictly_serializable() {
 #[test]
 fn shards_read_evicted_entries_back_under_faults() {
     let mut totals = sim::Outcome::default();
-    for seed in (10_000..10_040).filter(|seed| seed % 4 < 2) {
+    for seed in tier_seeds(10_000..10_040).filter(|seed| seed % 4 < 2) {
         let outcome = run_seed(seed, &|_| {});
         assert_eq!(outcome.violation, None, "seed {seed}");
         totals.add(&outcome);
     }
-    let evicted_read_count = totals.checks.get("evicted entries are on disk");
-    assert!(evicted_read_count > Some(&100), "{evicted_read_count:?} reads");
+    if is_long_tier() {
+        let evicted_read_count = totals.checks.get("evicted entries are on disk");
+        assert!(evicted_read_count > Some(&100), "{evicted_read_count:?} reads");
+    }
 }
 
 /// One machine after another loses its disk, and rejoins with an empty one.
@@ -103,11 +108,13 @@ fn machines_may_be_readmitted_under_faults() {
         }
     };
     // Each takes as long as several others.
-    let seeds = seeds(scaled(20));
+    let seeds = seeds(20);
     sim::simulate_seeds(seeds, options);
-    // Regression test: a machine restored a snapshot that listed an earlier disk of its leader, and
-    // rejected that leader from then on.
-    sim::simulate_seeds(250..251, options);
+    if is_long_tier() {
+        // Regression test: a machine restored a snapshot that listed an earlier disk of its leader, and
+        // rejected that leader from then on.
+        sim::simulate_seeds(250..251, options);
+    }
 }
 
 /// A transfer over three shards, during which one machine fails permanently after `step_count` steps,
@@ -184,6 +191,7 @@ fn transfer_with_crash_after(
 /// applied twice. No lock outlives an election by more than the messages needed to query the
 /// outcome.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn any_machine_may_die_at_any_step() {
     let (mut crash_count, mut longest_times) = (0, (Duration::ZERO, Duration::ZERO));
     for victim in 0..3 {
@@ -282,6 +290,7 @@ mod planted {
 ///
 /// In some of these runs, a majority needs snapshots of many parts from a leader with a lossy link.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn many_live_records_do_not_keep_a_shard_busy_with_reclaiming() {
     let adjust_options = |options: &mut ShardOptions| options.shards = 4;
     for operations in [Settings::default().operations, 220, 270] {

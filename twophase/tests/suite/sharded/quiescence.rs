@@ -16,7 +16,7 @@ use consensus_core::{
         RunOptions,
         measure::{Idle, Laboratory},
         simulate,
-        suite::scaled,
+        suite::tier_seeds,
     },
 };
 use std::{collections::BTreeSet, time::Duration};
@@ -42,6 +42,7 @@ fn the_machines_of_a_new_cluster_lead_one_shard_each() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn idle_shards_cost_next_to_nothing() {
     let (awake_activity, quiescent_activity) =
         (measure_idle(None), measure_idle(Some(|machine| machine.may_rest(10))));
@@ -61,7 +62,7 @@ fn idle_shards_cost_next_to_nothing() {
 
 #[test]
 fn quiescent_shards_are_strictly_serializable() {
-    for seed in 0..scaled(60) {
+    for seed in tier_seeds(0..60) {
         let configure_machine: fn(&mut Shards) = match seed % 2 {
             0 => |machine| machine.may_rest(0),
             _ => |machine| machine.may_rest(2),

@@ -18,6 +18,7 @@ pub(super) fn one_shard() -> ShardOptions {
 /// records wait too long considers its disk hung and steps down, and with it those of all other
 /// shards.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_large_state_is_written_in_bounded_batches() {
     const STATE_BYTES: u64 = 32 << 20;
     let mut options = one_shard();

@@ -366,14 +366,23 @@ pub(super) mod tests {
         assert!(fs::read(remote_path).expect("it is there") == program);
     }
 
-    #[tokio::test]
-    async fn every_installed_login_shell_passes_the_script_on() {
-        for shell in ["sh", "bash", "zsh", "csh", "tcsh", "fish"] {
-            match Command::new(shell).args(["-c", "exit"]).status().await {
-                Ok(_) => assert_binary_safe(&fake_ssh(&format!("exec {shell} -c \"$2\""))).await,
-                Err(_) => crate::output::showln!("skipped: {shell} is not installed"),
-            }
+    async fn assert_shells_pass_the_script_on(shells: &[&str]) {
+        for shell in shells {
+            let status = Command::new(shell).args(["-c", "exit"]).status().await;
+            assert!(status.is_ok(), "install {shell}: {status:?}");
+            assert_binary_safe(&fake_ssh(&format!("exec {shell} -c \"$2\""))).await;
         }
+    }
+
+    #[tokio::test]
+    async fn common_login_shells_pass_the_script_on() {
+        assert_shells_pass_the_script_on(&["sh", "bash"]).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "needs zsh, csh, tcsh and fish: run `.ci/long xtask`"]
+    async fn other_login_shells_pass_the_script_on() {
+        assert_shells_pass_the_script_on(&["zsh", "csh", "tcsh", "fish"]).await;
     }
 
     #[tokio::test]

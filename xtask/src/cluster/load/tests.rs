@@ -320,6 +320,7 @@ async fn readback_concurrency_follows_client_count_unless_values_are_large() {
 
 /// Regression test: the failure was certain after seconds, but took three minutes per algorithm.
 #[tokio::test(start_paused = true)]
+#[ignore = "long tier: too slow without optimization"]
 async fn fill_fails_early_if_keys_cannot_be_written_in_time() {
     for (key_count, fits_in_time) in [(40_000, true), (100_000_000, false)] {
         let mut load = new_load(Contract::Register, vec![Behaviour::VerySlow], None);
@@ -363,6 +364,7 @@ async fn overloaded_shards_are_observed() {
 
 /// Regression test: with a dead majority, the check waited for each of thousands of accounts.
 #[tokio::test(start_paused = true)]
+#[ignore = "long tier: too slow without optimization"]
 async fn check_does_not_wait_for_every_account_of_unresponsive_shards() {
     let timeout = Duration::from_secs(10);
     for (behaviour, unread_accounts) in [

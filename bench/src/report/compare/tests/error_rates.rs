@@ -72,6 +72,7 @@ fn count_failed_comparisons(noise: Noise, round_count: u32, slowed_count: usize)
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn at_most_five_percent_of_comparisons_without_a_change_fail() {
     let cases = [
         (LOW_NOISE, 5),
@@ -87,6 +88,7 @@ fn at_most_five_percent_of_comparisons_without_a_change_fail() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn steady_loss_of_ten_percent_is_found() {
     let cases = [(LOW_NOISE, 5, 1), (TYPICAL_NOISE, 10, 5), (TYPICAL_NOISE, 25, 1)];
     let failure_counts = cases.map(|(noise, round_count, slowed_count)| {

@@ -64,6 +64,7 @@ fn only_recent_locked_reads_are_retained() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn the_oldest_client_is_evicted() {
     let mut store = empty_store(usize::MAX);
     (1..=CLIENTS_MAX as u64 + 1).for_each(|client| commit(&mut store, client));
@@ -73,6 +74,7 @@ fn the_oldest_client_is_evicted() {
 
 /// Otherwise its client, which has no response yet, would retry and execute it again.
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn the_result_of_a_transaction_that_waited_long_is_remembered() {
     let mut store = empty_store(1);
     let delayed_redo = prepare_lock(&mut store, 1);
@@ -304,6 +306,30 @@ fn the_deleted_keys_in_a_checkpoint_of_0_1_4_are_dropped() {
     assert!(store.has_changed());
     let checkpoint = store.encode_checkpoint(usize::MAX).expect("one step suffices");
     assert_eq!(checkpoint, b"\x01\x03key\x01\x01\x01\x01\x01\x05value\0"[..]);
+}
+
+/// Key 1 was deleted after it had been encoded, so it is listed twice. Key 3 had been deleted before.
+#[test]
+fn a_checkpoint_of_0_1_5_is_restored() {
+    let checkpoint = b"\x03\
+        \x08\0\0\0\0\0\0\0\x01\x01\x01\x01\x01\x01\x02\x01\x01\
+        \x08\0\0\0\0\0\0\0\x01\x01\x01\x01\x05\0\
+        \x08\0\0\0\0\0\0\0\x02\x01\x01\x01\x02\x01\x02\x02\x02\
+        \x05\
+        \x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x01\x01\x01\0\
+        \x02\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x01\x01\x02\0\
+        \x03\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x01\x01\x03\0\
+        \x04\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x01\x01\x04\0\
+        \x05\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x01\x01\x05\0";
+    let mut store = empty_store(1);
+    store.restore(Bytes::from_static(checkpoint));
+    let (items, _) =
+        store.read(&[1_u64, 2, 3].map(|key| Bytes::copy_from_slice(&key.to_be_bytes())));
+    let deleted_item = Item { version: Some(transaction(5)), value: None };
+    let kept_item =
+        Item { version: Some(transaction(2)), value: Some(Bytes::from_static(&[2, 2])) };
+    assert_eq!(items, [deleted_item, kept_item, Item::default()]);
+    assert_eq!(store.last_calls.len(), 5);
 }
 
 #[test]

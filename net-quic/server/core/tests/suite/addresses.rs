@@ -71,12 +71,14 @@ async fn clients_that_know_the_initial_members_follow_the_group<A: LogProtocol>(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn clients_that_know_the_initial_members_follow_a_raft_group() {
     let options = raft::Options::default();
     clients_that_know_the_initial_members_follow_the_group::<raft::Raft>(options).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn clients_that_know_the_initial_members_follow_a_multipaxos_group() {
     let options = multipaxos::Options::default();
     clients_that_know_the_initial_members_follow_the_group::<multipaxos::MultiPaxos>(options).await;
@@ -126,11 +128,13 @@ async fn all_members_move_concurrently<A: LogProtocol>(options: A::Options) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn all_members_of_a_raft_group_move_concurrently() {
     all_members_move_concurrently::<raft::Raft>(raft::Options::default()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn all_members_of_a_multipaxos_group_move_concurrently() {
     all_members_move_concurrently::<multipaxos::MultiPaxos>(multipaxos::Options::default()).await;
 }

@@ -105,6 +105,7 @@ async fn check_alerts<A: Runnable>(kind: &str, options: A::Options) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn the_alerts_work_for_each_algorithm() {
     // The server takes snapshots by default, but these options do not.
     let snapshot_bytes = 64 << 20;
@@ -121,6 +122,7 @@ async fn the_alerts_work_for_each_algorithm() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn the_alerts_work_for_each_shard_and_for_a_replicated_coordinator() {
     let (shards, coordinator) = tokio::join!(
         check_alerts::<OverShards>("shards", Default::default()),
@@ -139,6 +141,7 @@ async fn the_alerts_work_for_each_shard_and_for_a_replicated_coordinator() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_shard_names_the_node_because_of_which_it_rejects_a_removal() {
     let directory = TestDir::new(3);
     let mut nodes = start_cluster::<OverShards>(&directory, Default::default()).await;

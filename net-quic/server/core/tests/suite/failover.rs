@@ -67,11 +67,13 @@ async fn a_caller_waits_little_longer_than_the_election<A: LogProtocol>(options:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_caller_of_a_raft_group_waits_little_longer_than_the_election() {
     a_caller_waits_little_longer_than_the_election::<raft::Raft>(raft::Options::default()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_caller_of_a_multipaxos_group_waits_little_longer_than_the_election() {
     let options = multipaxos::Options::default();
     a_caller_waits_little_longer_than_the_election::<multipaxos::MultiPaxos>(options).await;

@@ -118,6 +118,7 @@ async fn a_group_is_replaced_node_by_node<A: LogProtocol>(options: A::Options) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_raft_group_is_replaced_node_by_node_under_load() {
     a_group_is_replaced_node_by_node::<raft::Raft>(raft::Options {
         keep_bytes: 0,
@@ -128,6 +129,7 @@ async fn a_raft_group_is_replaced_node_by_node_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_multipaxos_group_is_replaced_node_by_node_under_load() {
     a_group_is_replaced_node_by_node::<multipaxos::MultiPaxos>(multipaxos::Options {
         keep_bytes: 0,
@@ -177,16 +179,19 @@ async fn a_lost_disk_is_replaced<A: LogProtocol>(options: A::Options, specifies_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_lost_disk_of_a_raft_group_is_replaced() {
     a_lost_disk_is_replaced::<raft::Raft>(raft::Options::default(), true).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_node_may_be_readmitted_with_any_disk() {
     a_lost_disk_is_replaced::<raft::Raft>(raft::Options::default(), false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_lost_disk_of_a_multipaxos_group_is_replaced() {
     a_lost_disk_is_replaced::<multipaxos::MultiPaxos>(multipaxos::Options::default(), true).await;
 }
@@ -194,6 +199,7 @@ async fn a_lost_disk_of_a_multipaxos_group_is_replaced() {
 /// Regression test: a node that had seen the old disk since its own start rejected the new one
 /// permanently, unless they had connected while it was a learner.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_follower_accepts_a_readmitted_disk_that_was_promoted_before_they_met() {
     let mut group = Group::<raft::Raft>::of_three(raft::Options::default()).await;
     let (node_2, address) = (NodeId(2), group.initial_members[&NodeId(2)]);
@@ -241,6 +247,7 @@ async fn a_follower_accepts_a_readmitted_disk_that_was_promoted_before_they_met(
 /// The first node was down while the group grew. It and the blank disk are a majority of the members that it knows: it was elected,
 /// and served without all that had been committed meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
     let mut group = Group::<raft::Raft>::of_three(raft::Options::default()).await;
     let initial_members = group.initial_members.clone();
@@ -290,6 +297,7 @@ async fn a_node_that_is_far_behind_is_not_elected_by_a_blank_disk() {
 /// the new disk while the fourth node led, so there was no leader if only that node could be
 /// elected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_node_that_is_behind_follows_a_leader_whose_earlier_disk_it_knows() {
     let mut group = Group::<raft::Raft>::of_three(raft::Options::default()).await;
     let node_4 = NodeId(4);

@@ -76,17 +76,20 @@ fn a_node_that_is_cut_off_ends_its_calls<A: Runnable>(write: &Bytes, limit: Dura
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_leader_that_is_cut_off_ends_its_calls() {
     a_node_that_is_cut_off_ends_its_calls::<Raft>(&put("key"), Duration::from_secs(1));
     a_node_that_is_cut_off_ends_its_calls::<MultiPaxos>(&put("key"), Duration::from_secs(1));
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_paxos_node_that_is_cut_off_ends_its_calls() {
     a_node_that_is_cut_off_ends_its_calls::<Paxos>(&put("key"), Duration::from_secs(2));
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_node_with_shards_that_is_cut_off_ends_its_calls() {
     let steps = vec![store::Step::Add { key: "key".into(), amount: 1 }];
     let write = kv::encode(&store::Operation::Transact { steps });
@@ -94,6 +97,7 @@ fn a_node_with_shards_that_is_cut_off_ends_its_calls() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_paxos_node_rejects_only_the_calls_whose_quorum_it_lacks() {
     Simulation::new(1).check(async |world| {
         let options = paxos::Options { phase1: Some(1), phase2: Some(3), ..Default::default() };
@@ -119,6 +123,7 @@ fn a_paxos_node_rejects_only_the_calls_whose_quorum_it_lacks() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_sticky_paxos_node_completes_repeated_writes_with_a_write_quorum() {
     Simulation::new(1).check(async |world| {
         let options = paxos::Options {
@@ -150,6 +155,7 @@ fn a_sticky_paxos_node_completes_repeated_writes_with_a_write_quorum() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_slow_link_is_not_a_lost_quorum() {
     Simulation::new(1).check(async |world| {
         let client = start::<Paxos>(&world, 3, paxos::Options::default()).await;
@@ -212,11 +218,13 @@ fn planned_changes_of_leader_fail_no_call<A: Runnable>() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn planned_changes_of_a_raft_leader_fail_no_call() {
     planned_changes_of_leader_fail_no_call::<Raft>();
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn planned_changes_of_a_multipaxos_leader_fail_no_call() {
     planned_changes_of_leader_fail_no_call::<MultiPaxos>();
 }

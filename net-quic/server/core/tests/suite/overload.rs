@@ -8,7 +8,7 @@ use crate::{
     support::{TIMEOUT, workload::Workload},
 };
 use bytes::Bytes;
-use consensus_core::{Contract, GroupId, runtime::Runnable, sharded, sim::suite::scaled};
+use consensus_core::{Contract, GroupId, runtime::Runnable, sharded};
 use consensus_node_core::{
     compiled,
     replicated::{OverRaft, OverShards},
@@ -272,7 +272,7 @@ fn survives_overload<A: Runnable>(
             let (first, end) = seeds.split_once("..").expect("OVERLOAD_SEEDS is FIRST..END");
             (first.parse().expect("a seed")..end.parse().expect("a seed")).collect()
         }
-        Err(_) => (0..scaled(3)).chain(fixed_seeds.iter().copied()).collect(),
+        Err(_) => (0..3).chain(fixed_seeds.iter().copied()).collect(),
     };
     let mut failure_count = 0;
     for seed in seeds {
@@ -302,26 +302,31 @@ fn survives_with_defaults<A: Runnable>(fixed_seeds: &[u64]) {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn paxos_survives_overload() {
     survives_with_defaults::<Paxos>(&[]);
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn multipaxos_survives_overload() {
     survives_with_defaults::<MultiPaxos>(&[DROPPING_LINK_SEED, MIXED_SIZES_SEED]);
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn raft_survives_overload() {
     survives_with_defaults::<Raft>(&[THIN_CLIENT_LINK_SEED]);
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn twophase_survives_overload() {
     survives_with_defaults::<TwoPhase>(&[]);
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn threephase_survives_overload() {
     // Classic mode assumes bounded delays, which a full link does not have.
     let options = |_| threephase::Options { mode: threephase::Mode::Quorum, ..Default::default() };
@@ -329,11 +334,13 @@ fn threephase_survives_overload() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_replicated_coordinator_survives_overload() {
     survives_with_defaults::<OverRaft>(&[]);
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn shards_survive_overload() {
     survives_overload::<OverShards>(
         |shards| sharded::Options { shards, ..Default::default() },
@@ -343,6 +350,7 @@ fn shards_survive_overload() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn groups_survive_overload() {
     survives_overload::<Raft>(
         |_| raft::Options::default(),

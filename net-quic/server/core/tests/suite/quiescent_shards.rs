@@ -41,6 +41,7 @@ async fn increment_in_first_shard(client: &Client) {
 
 /// Connections outlast this test, so only liveness probes reveal the failure.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_quiescent_shard_gets_another_leader_when_its_machine_is_lost() {
     let ca = ClusterCa::generate(CLUSTER).unwrap();
     let (mut machines, mut links) = (Machines::new(), BTreeMap::new());

@@ -73,6 +73,7 @@ async fn nodes_of_multi_paxos_are_ready_without_a_client() {
 
 /// A rolling upgrade stops the next node as soon as this node is ready.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_restarted_node_is_ready_when_it_has_the_writes_that_it_missed() {
     let cluster_dir = TestDir::new(3);
     let mut nodes = Vec::new();

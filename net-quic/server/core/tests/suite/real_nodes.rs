@@ -103,16 +103,19 @@ async fn a_node_comes_back_from_its_directory<A: Runnable>() {
 }
 
 #[tokio::test]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_paxos_node_comes_back_from_its_directory() {
     a_node_comes_back_from_its_directory::<paxos::Paxos>().await;
 }
 
 #[tokio::test]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_raft_node_comes_back_from_its_directory() {
     a_node_comes_back_from_its_directory::<raft::Raft>().await;
 }
 
 #[tokio::test]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_multipaxos_node_comes_back_from_its_directory() {
     a_node_comes_back_from_its_directory::<multipaxos::MultiPaxos>().await;
 }
@@ -120,6 +123,7 @@ async fn a_multipaxos_node_comes_back_from_its_directory() {
 /// The coordinator and a participant stop and restart between transfers. In the end every node
 /// holds exactly the committed transfers.
 #[tokio::test]
+#[ignore = "long tier: too slow without optimization"]
 async fn transfers_survive_node_restarts() {
     let directory = TestDir::formatted_separately(3);
     let ca = directory.authority();
@@ -151,6 +155,7 @@ async fn transfers_survive_node_restarts() {
 /// The coordinator commits a transfer, and its response is lost. It does not deduplicate calls, so
 /// each retry by the session would move the money again.
 #[tokio::test]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_session_makes_no_transfer_twice() {
     let directory = TestDir::formatted_separately(3);
     let ca = directory.authority();

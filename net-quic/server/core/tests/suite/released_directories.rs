@@ -159,16 +159,19 @@ async fn values_open_whole<A: Runnable>() {
 }
 
 #[tokio::test]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_raft_groups_directories_open_whole() {
     values_open_whole::<raft::Raft>().await;
 }
 
 #[tokio::test]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_multipaxos_groups_directories_open_whole() {
     values_open_whole::<multipaxos::MultiPaxos>().await;
 }
 
 #[tokio::test]
+#[ignore = "long tier: too slow without optimization"]
 async fn a_paxos_groups_directories_open_whole() {
     values_open_whole::<paxos::Paxos>().await;
 }

@@ -129,27 +129,32 @@ fn serves_soon_after_a_spike_in_latency<A: Runnable>() {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn paxos_serves_soon_after_a_spike_in_latency() {
     serves_soon_after_a_spike_in_latency::<Paxos>();
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn raft_serves_soon_after_a_spike_in_latency() {
     serves_soon_after_a_spike_in_latency::<Raft>();
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn multipaxos_serves_soon_after_a_spike_in_latency() {
     serves_soon_after_a_spike_in_latency::<MultiPaxos>();
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn coordinators_serve_soon_after_a_spike_in_latency() {
     serves_soon_after_a_spike_in_latency::<TwoPhase>();
     serves_soon_after_a_spike_in_latency::<OverRaft>();
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn shards_serve_soon_after_a_spike_in_latency() {
     serves_soon_after_a_spike_in_latency::<OverShards>();
 }
@@ -170,6 +175,7 @@ fn writes_of_groups(seed: u64, loss: Rate) -> u64 {
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn groups_keep_their_rate_under_loss() {
     let share = writes_of_groups(1, Rate(10_000)) as f64 / writes_of_groups(1, Rate(0)) as f64;
     assert!(share >= 0.75, "{share:.2}");

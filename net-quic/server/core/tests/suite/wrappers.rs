@@ -78,6 +78,7 @@ fn start<A: Runnable>(world: &World, node_count: u16, names_inner: bool) -> Clus
 }
 
 #[test]
+#[ignore = "long tier: too slow without optimization"]
 fn a_wrapped_log_keeps_room_for_its_snapshot() {
     for names_inner in [false, true] {
         Simulation::new(1).check(async move |world| {

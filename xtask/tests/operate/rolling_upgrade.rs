@@ -1,10 +1,9 @@
 //! Rolling upgrade: nodes of an earlier release are replaced one at a time while clients write.
 //!
-//! Needs a binary of an earlier release. The variable `RELEASED_XTASK` has its path, or `build`
-//! to build the last release from this repository's history. Only the last test needs `build-0.1.0`.
-//! Without the variable the tests print that and pass.
+//! The tests build the last release from this repository's history, unless the variable
+//! `RELEASED_XTASK` has the path of a binary. The last test always builds release 0.1.0.
 
-mod commit;
+pub(crate) mod commit;
 
 use super::{
     cluster::{Cluster, Load, TIMEOUT, TestDir, free_addresses, verify_keys, wait_for_all_nodes},
@@ -40,28 +39,18 @@ const RELEASE_0_1_0: &str = "af6d793";
 const RELEASE_0_1_4: &str = "4e41c6bd";
 const RELEASE_0_1_5: &str = "1d42a8f1";
 
-/// The release's binary, if there is one.
-fn released_binary() -> Option<&'static Path> {
-    static RELEASED_PROGRAM: OnceLock<Option<PathBuf>> = OnceLock::new();
-    let program = RELEASED_PROGRAM.get_or_init(|| {
-        let configured_value = env::var_os("RELEASED_XTASK")?;
-        Some(match configured_value.to_str() {
+/// The binary of the release to upgrade from.
+fn released_binary() -> &'static Path {
+    static RELEASED_PROGRAM: OnceLock<PathBuf> = OnceLock::new();
+    RELEASED_PROGRAM.get_or_init(|| {
+        let configured_value = env::var_os("RELEASED_XTASK").unwrap_or_else(|| "build".into());
+        match configured_value.to_str() {
             Some("build" | "build-0.1.5") => build_release(RELEASE_0_1_5),
             Some("build-0.1.4") => build_release(RELEASE_0_1_4),
             Some("build-0.1.0") => build_release(RELEASE_0_1_0),
             _ => configured_value.into(),
-        })
-    });
-    if program.is_none() {
-        println!("skipped: RELEASED_XTASK names no binary of an earlier release");
-    }
-    program.as_deref()
-}
-
-/// Whether the binary is of release 0.1.0, which has no command `found`, no groups and no shards.
-fn is_first_release(old_binary: &Path) -> bool {
-    let help = Command::new(old_binary).args(["found", "--help"]).output();
-    !help.unwrap().status.success()
+        }
+    })
 }
 
 /// Takes minutes the first time.
@@ -172,9 +161,7 @@ async fn upgrade_node(cluster: &mut Cluster, node: u16, load: &Load) {
 }
 
 async fn upgrade_under_load(algorithm: &str) {
-    let Some(old_binary) = released_binary() else {
-        return;
-    };
+    let old_binary = released_binary();
     let directory = TestDir::new(&format!("upgrade-{algorithm}"));
     let mut cluster = bootstrap(&directory, old_binary, algorithm);
     let load = Load::start(cluster.client("client"));
@@ -192,21 +179,22 @@ async fn upgrade_under_load(algorithm: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an earlier release: run `.ci/release upgrade`"]
 async fn nodes_of_raft_are_upgraded_one_at_a_time_and_no_request_fails() {
     upgrade_under_load("raft").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an earlier release: run `.ci/release upgrade`"]
 async fn nodes_of_multipaxos_are_upgraded_one_at_a_time_and_no_request_fails() {
     upgrade_under_load("multipaxos").await;
 }
 
 /// Paxos nodes have no log to catch up with.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an earlier release: run `.ci/release upgrade`"]
 async fn nodes_of_paxos_are_upgraded_one_at_a_time_and_no_request_fails() {
-    let Some(old_binary) = released_binary() else {
-        return;
-    };
+    let old_binary = released_binary();
     let directory = TestDir::new("upgrade-paxos");
     let mut cluster = bootstrap(&directory, old_binary, "paxos");
     let load = Load::start(cluster.client("client"));
@@ -273,10 +261,9 @@ impl HistoryRecorder {
 
 /// The earlier release drops messages with round 0, and does not open a log that contains it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an earlier release: run `.ci/release upgrade`"]
 async fn sticky_paxos_takes_effect_with_the_last_upgraded_node_and_stays_linearizable() {
-    let Some(old_binary) = released_binary() else {
-        return;
-    };
+    let old_binary = released_binary();
     let directory = TestDir::new("upgrade-sticky");
     let mut cluster = bootstrap(&directory, old_binary, "paxos");
     let (recorder, started_at) = (Arc::new(HistoryRecorder::default()), Instant::now());
@@ -334,9 +321,7 @@ const UPGRADE_ORDER: [u16; 3] = [2, 1, 3];
 
 async fn upgrade_groups_under_load(algorithm: &str) {
     const GROUP_COUNT: u32 = 24;
-    let Some(old_binary) = released_binary() else {
-        return;
-    };
+    let old_binary = released_binary();
     let directory = TestDir::new(&format!("upgrade-groups-{algorithm}"));
     let mut cluster =
         bootstrap_with(&directory, old_binary, algorithm, &format!("groups = {GROUP_COUNT}"));
@@ -384,21 +369,22 @@ async fn upgrade_groups_under_load(algorithm: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an earlier release: run `.ci/release upgrade`"]
 async fn hosts_of_raft_groups_are_upgraded_one_at_a_time_and_no_request_fails() {
     upgrade_groups_under_load("raft").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an earlier release: run `.ci/release upgrade`"]
 async fn hosts_of_multipaxos_groups_are_upgraded_one_at_a_time_and_no_request_fails() {
     upgrade_groups_under_load("multipaxos").await;
 }
 
 /// Every transaction adds one to each account, so a lost, repeated or partial one shows in the end.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an earlier release: run `.ci/release upgrade`"]
 async fn nodes_with_shards_are_upgraded_one_at_a_time_and_no_request_fails() {
-    let Some(old_binary) = released_binary() else {
-        return;
-    };
+    let old_binary = released_binary();
     let directory = TestDir::new("upgrade-shards");
     let mut cluster = bootstrap_with(&directory, old_binary, "twophase", "shards = 4");
     let load = Load::with_requests(cluster.client("client"), |_| kv::encode(&payment()));
@@ -419,10 +405,9 @@ async fn nodes_with_shards_are_upgraded_one_at_a_time_and_no_request_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an earlier release: run `.ci/release upgrade`"]
 async fn a_blank_node_bootstraps_with_nodes_of_the_earlier_release() {
-    let Some(old_binary) = released_binary() else {
-        return;
-    };
+    let old_binary = released_binary();
     let directory = TestDir::new("upgrade-bootstrap");
     let (dir, addresses) = prepare_old_cluster(&directory, old_binary, "raft", "", 3);
     let mut cluster = Cluster::stopped(dir, addresses);
@@ -441,9 +426,7 @@ async fn a_blank_node_bootstraps_with_nodes_of_the_earlier_release() {
 /// The new release fails on one node, which is rolled back to the old release with an empty disk. A
 /// later upgrade succeeds.
 async fn roll_back_under_load(algorithm: &str) {
-    let Some(old_binary) = released_binary() else {
-        return;
-    };
+    let old_binary = released_binary();
     let directory = TestDir::new(&format!("downgrade-{algorithm}"));
     let mut cluster = bootstrap(&directory, old_binary, algorithm);
     let load = Load::start(cluster.client("client"));
@@ -463,11 +446,13 @@ async fn roll_back_under_load(algorithm: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an earlier release: run `.ci/release upgrade`"]
 async fn upgraded_raft_node_is_rolled_back_with_an_empty_disk() {
     roll_back_under_load("raft").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an earlier release: run `.ci/release upgrade`"]
 async fn upgraded_multipaxos_node_is_rolled_back_with_an_empty_disk() {
     roll_back_under_load("multipaxos").await;
 }
@@ -482,13 +467,9 @@ impl Completion for NoopObserver {
 
 /// The first release would report transactions that it does not find in the database as committed.
 #[test]
+#[ignore = "needs an earlier release: run `.ci/release upgrade`"]
 fn the_first_release_rejects_the_upgraded_directory_of_a_participant_with_a_database() {
-    let Some(old_binary) = released_binary() else {
-        return;
-    };
-    if !is_first_release(old_binary) {
-        return println!("skipped: only release 0.1.0 misreads such a directory");
-    }
+    let old_binary = &build_release(RELEASE_0_1_0);
     let directory = TestDir::new("downgrade-participant");
     let (dir, _) = prepare_old_cluster(&directory, old_binary, "twophase", "", 3);
     let data_dir = dir.join("data-2");

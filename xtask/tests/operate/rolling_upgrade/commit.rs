@@ -16,6 +16,7 @@ use net_quic::{
 };
 use std::{
     collections::BTreeSet,
+    path::Path,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -80,16 +81,33 @@ async fn committed_at(client: &Client, node: u16) -> Result<BTreeSet<u64>, Strin
     }
 }
 
-/// `order` lists all nodes. The participants have the lowest IDs.
 async fn upgrade_under_load(
     algorithm: &str,
     config_line: &str,
     participant_count: u16,
     order: &[u16],
 ) {
-    let Some(old_binary) = released_binary() else {
-        return;
-    };
+    restart_under_load(
+        released_binary(),
+        Cluster::stop_node,
+        algorithm,
+        config_line,
+        participant_count,
+        order,
+    )
+    .await;
+}
+
+/// Starts a cluster with `old_binary`. Then ends each node with `stop`, and starts the current program
+/// in its place. `order` lists all nodes. The participants have the lowest IDs.
+pub(crate) async fn restart_under_load(
+    old_binary: &Path,
+    stop: fn(&mut Cluster, u16),
+    algorithm: &str,
+    config_line: &str,
+    participant_count: u16,
+    order: &[u16],
+) {
     let directory = TestDir::new(&format!("upgrade-{algorithm}"));
     let (dir, addresses) =
         prepare_old_cluster(&directory, old_binary, algorithm, config_line, order.len());
@@ -109,7 +127,7 @@ async fn upgrade_under_load(
     };
     wait_for_commits().await;
     for node in order {
-        cluster.stop_node(*node);
+        stop(&mut cluster, *node);
         cluster.start_node(*node, crate::program().as_ref());
         super::wait_for_all_nodes(&cluster, "responds", |_| true).await;
         wait_for_commits().await;
@@ -139,17 +157,20 @@ async fn upgrade_under_load(
 
 /// With node 1 second, each release coordinates a participant of the other.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an earlier release: run `.ci/release upgrade`"]
 async fn two_phase_commit_stays_atomic_during_an_upgrade() {
     upgrade_under_load("twophase", "", 3, &[2, 1, 3]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an earlier release: run `.ci/release upgrade`"]
 async fn three_phase_commit_stays_atomic_during_an_upgrade() {
     upgrade_under_load("threephase", "", 3, &[2, 1, 3]).await;
 }
 
 /// Nodes 3 to 5 hold the coordinator.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs an earlier release: run `.ci/release upgrade`"]
 async fn a_replicated_coordinator_stays_atomic_during_an_upgrade() {
     upgrade_under_load("twophase", "coordinator = \"replicated\"", 2, &[2, 4, 3, 5, 1]).await;
 }
