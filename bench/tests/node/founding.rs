@@ -9,7 +9,7 @@ use bytes::Bytes;
 use consensus_core::{
     ClusterId, Index, NodeId,
     contract::replicated_log::MemberChange,
-    node::{DropReason, LogEvent, Node, NodeError, NodeOptions},
+    node::{DropReason, LogEvent, LogTail, Node, NodeError, NodeOptions},
 };
 use std::time::Duration;
 
@@ -47,11 +47,12 @@ fn an_import_survives_every_crash<P: Log>() {
         assert!(
             cluster.running_nodes.values().all(|(node, _)| node.dropped_messages().count() == 0)
         );
+        assert_eq!(cluster.history.warnings, [""; 0]);
     }
 }
 
-/// Follows the guide, and returns the survivor's position, its last index and its commands.
-fn read_survivor<P: Log>(id: NodeId, store: TestStore) -> (impl Ord, Index, Vec<u64>) {
+/// Follows the guide, and returns the survivor's tail, its last index and its commands.
+fn read_survivor<P: Log>(id: NodeId, store: TestStore) -> (LogTail, Index, Vec<u64>) {
     let mut node = Node::<P, _>::open(id, store, P::cheap_membership_options()).unwrap();
     let mut applied = Index::ZERO;
     let mut state = Vec::new();
@@ -73,7 +74,7 @@ fn read_survivor<P: Log>(id: NodeId, store: TestStore) -> (impl Ord, Index, Vec<
         state.extend(commands.iter().map(decode::<u64>));
         applied = commands.last();
     }
-    (tail.position, applied, state)
+    (tail, applied, state)
 }
 
 fn a_cluster_is_recovered_from_a_survivor_that_cannot_join_by_accident<P: Log>() {
@@ -90,8 +91,8 @@ fn a_cluster_is_recovered_from_a_survivor_that_cannot_join_by_accident<P: Log>()
     cluster.running_nodes.clear();
     cluster.isolated_node = None;
     let read = |id| read_survivor::<P>(id, cluster.stores[&id].clone());
-    let (position, index, commands) = read(survivor);
-    assert!(position > read(follower).0);
+    let (tail, index, commands) = read(survivor);
+    assert_eq!(LogTail::combine(&[tail, read(follower).0]).unwrap().0, 0);
     assert!(commands.starts_with(&cluster.history.commands));
 
     cluster.history.commands.clone_from(&commands);
@@ -121,6 +122,7 @@ fn a_cluster_is_recovered_from_a_survivor_that_cannot_join_by_accident<P: Log>()
     });
     // These options name no cluster, so the nodes use the stored ID.
     MEMBERS.into_iter().for_each(|id| cluster.restart(id));
+    assert_eq!(MEMBERS.map(|id| cluster.node(id).cluster()), [Some(ClusterId(2)); 3]);
     cluster.complete_operations(1);
     cluster.converge();
 }
@@ -152,6 +154,10 @@ fn members_with_different_origins_form_no_quorum<P: Log>() {
         cluster.running_nodes.insert(id, (node.unwrap(), CommandList::default()));
         cluster.run_ticks(300);
         assert!(has_dropped(&cluster, &reason), "{reason}");
+        cluster.history.warnings.sort();
+        let warning_about =
+            |peer| format!("a message from node {peer} was dropped, because {reason}");
+        assert_eq!(cluster.history.warnings, [1, 2].map(warning_about));
         assert!(cluster.running_nodes.values().all(|(node, _)| node.leader().is_none()));
     }
 }

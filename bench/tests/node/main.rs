@@ -27,6 +27,7 @@ mod founding;
 mod large_states;
 mod logs;
 mod lone_node;
+mod lost_quorum;
 mod misuse;
 mod parts;
 mod saved_states;

@@ -1,5 +1,7 @@
 //! The snapshot and entries of one group's log, from which a new group can be bootstrapped.
 
+mod survivors;
+
 use super::replicated_log::{Manifest, Membership};
 use crate::{
     Epoch, Index,
@@ -19,14 +21,17 @@ pub struct History {
     pub snapshot: Option<Manifest>,
     /// The entries after the snapshot.
     pub runs: Vec<Run>,
-    /// The epoch in which the last entry was accepted. Of two nodes in one group, the node with the
-    /// higher epoch has the more up-to-date log. If the epochs are equal, the longer log wins.
+    /// The epoch in which the last entry was accepted. Under Multi-Paxos it says nothing about the
+    /// earlier entries, so compare the logs of a group with [`combine`](Self::combine).
     pub accepted: Epoch,
     /// The highest epoch that the node has seen. The next epoch must be higher.
     pub epoch: Epoch,
     /// Highest index known to be committed. Later entries may or may not be committed.
     #[doc(alias = "commit_index")]
     pub committed: Index,
+    /// The last index of each run, and the epoch in which that run was accepted. `None` if the last
+    /// entry's leader has confirmed the whole log, as in Raft.
+    acceptances: Option<Vec<(Index, Epoch)>>,
 }
 
 impl History {
@@ -39,7 +44,29 @@ impl History {
             committed: manifest.index,
             snapshot: Some(manifest),
             runs: Vec::new(),
+            acceptances: None,
         }
+    }
+
+    /// The start of a history whose slots are accepted independently of each other, as in
+    /// Multi-Paxos. Continue it with [`follow_with_accepted`](Self::follow_with_accepted).
+    #[must_use]
+    pub fn of_slots(snapshot: Option<Manifest>) -> Self {
+        let history = snapshot.map_or_else(Self::default, Self::of_snapshot);
+        Self { acceptances: Some(Vec::new()), ..history }
+    }
+
+    /// Like [`follow_with`](Self::follow_with), for entries that this node accepted in `epoch`.
+    pub fn follow_with_accepted(&mut self, entries: &Run, epoch: Epoch) -> bool {
+        let adds_entries = entries.last() > self.last();
+        let is_contiguous = self.follow_with(entries);
+        if is_contiguous && adds_entries {
+            self.accepted = epoch;
+            if let Some(acceptances) = &mut self.acceptances {
+                acceptances.push((entries.last(), epoch));
+            }
+        }
+        is_contiguous
     }
 
     /// Appends the `entries` that come after the last entry. Returns `false`, and appends

@@ -344,8 +344,7 @@ impl Algorithm for MultiPaxos {
 
     /// Ends before the first empty slot: no replica has applied a later slot without that one.
     fn history(&self) -> Option<History> {
-        let snapshot = self.snapshot.as_deref().cloned();
-        let mut history = snapshot.map_or_else(History::default, History::of_snapshot);
+        let mut history = History::of_slots(self.snapshot.as_deref().cloned());
         for accepted in self.slots.runs() {
             if accepted.run.last() <= history.last() {
                 continue;
@@ -353,10 +352,9 @@ impl Algorithm for MultiPaxos {
             if accepted.run.is_evicted() {
                 return None;
             }
-            if !history.follow_with(&accepted.run) {
+            if !history.follow_with_accepted(&accepted.run, accepted.ballot.into()) {
                 break;
             }
-            history.accepted = accepted.ballot.into();
         }
         history.epoch = history.epoch.max(history.accepted).max(self.promised.into());
         history.committed = self.chosen_index;

@@ -30,7 +30,7 @@ pub enum Source<'a> {
     /// Start the nodes as [hosts](ClusterDir::start_host), with all of them as each group's initial
     /// members.
     GroupsBackup(&'a GroupsBackup),
-    /// Replicas of one group. All entries of the [best](Survivor::best) are recovered, whether known
+    /// Replicas of one group. Their [combined](Survivor::combine) entries are recovered, whether known
     /// to be committed or not. Entries that no survivor received are lost.
     Survivors(&'a [Survivor]),
     /// Nodes with many groups. Each group continues from its own [best](HostSurvivor::best)
@@ -109,7 +109,7 @@ impl<'a> RecoveryOptions<'a> {
         survivors: &[Survivor],
         temp_dir: &Path,
     ) -> Result<SeedData, RecoveryError> {
-        let best_survivor = Survivor::best(survivors).ok_or(RecoveryError::NoGroups)?;
+        let best_survivor = &Survivor::combine(survivors).ok_or(RecoveryError::NoGroups)?;
         let origin = |survivor: &Survivor| (survivor.cluster(), survivor.group());
         if let Some(other_survivor) =
             survivors.iter().find(|other_survivor| origin(other_survivor) != origin(best_survivor))
@@ -123,9 +123,10 @@ impl<'a> RecoveryOptions<'a> {
         };
         let mut seed_data = seed_from_state(best_survivor, None, temp_dir)?
             .map_or_else(|| best_survivor.seed_data(), Ok)?;
+        let unchanged_best = Survivor::best(survivors).ok_or(RecoveryError::NoGroups)?;
         // A node whose log is full keeps applying, so the shortest log may have the newest state.
         for other_survivor in
-            survivors.iter().filter(|other_survivor| !std::ptr::eq(*other_survivor, best_survivor))
+            survivors.iter().filter(|other_survivor| !std::ptr::eq(*other_survivor, unchanged_best))
         {
             let last_index = Some(seed_data.history.last());
             seed_data = seed_from_state(other_survivor, last_index, temp_dir)?.unwrap_or(seed_data);

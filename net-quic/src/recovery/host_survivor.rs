@@ -118,7 +118,7 @@ impl HostSurvivor {
         })
     }
 
-    /// The [best](Survivor::best) survivor of every group that any of `hosts` has, in the order of
+    /// The [combined](Survivor::combine) survivors of every group that any of `hosts` has, in the order of
     /// the groups. They may come from different hosts. A group that had replicas only on lost nodes
     /// is unknown here, so compare the result with the groups that you expect.
     ///
@@ -127,9 +127,7 @@ impl HostSurvivor {
     /// is intact.
     pub fn best(hosts: &[Self]) -> Result<Vec<Survivor>, RecoveryError> {
         let survivors_by_group = Self::survivors_by_group(hosts)?;
-        let best_survivors =
-            survivors_by_group.iter().filter_map(|survivors| Survivor::best(survivors));
-        Ok(best_survivors.cloned().collect())
+        Ok(survivors_by_group.iter().filter_map(|survivors| Survivor::combine(survivors)).collect())
     }
 
     /// The survivors of each group, at least one. Fails like [`best`](Self::best).

@@ -173,17 +173,21 @@ impl Survivor {
         }
     }
 
-    /// Picks the survivor with the most up-to-date log, by the election rule: the highest epoch
-    /// under which the last entry was accepted, then the longest log. Survivors whose log ends
-    /// before another's commit index are excluded, because a Multi-Paxos node can hold learned
-    /// entries under an old epoch.
+    /// Picks the survivor with the most complete log, by [`History::combine`]. Under Multi-Paxos,
+    /// other survivors may hold entries that it lacks, so recover from all of them.
     #[must_use]
     pub fn best(survivors: &[Self]) -> Option<&Self> {
-        let commit_index_max = survivors.iter().map(Self::committed).max();
-        survivors
-            .iter()
-            .filter(|survivor| Some(survivor.last()) >= commit_index_max)
-            .max_by_key(|survivor| (survivor.history.accepted, survivor.last()))
+        let (position, _) = History::combine(survivors.iter().map(|survivor| &survivor.history))?;
+        survivors.get(position)
+    }
+
+    /// What a recovery keeps: the [best](Self::best) survivor, with the entries that only the others
+    /// hold.
+    #[must_use]
+    pub fn combine(survivors: &[Self]) -> Option<Self> {
+        let histories = survivors.iter().map(|survivor| &survivor.history);
+        let (position, history) = History::combine(histories)?;
+        Some(Self { history, ..survivors.get(position)?.clone() })
     }
 
     /// The data directory.

@@ -59,8 +59,10 @@ impl Field for Origin {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct LogTail {
-    /// The epoch in which the last entry was accepted, and that entry. The survivor with the
-    /// greatest position has the most complete log.
+    /// The rank of this survivor, and its last entry. The survivor with the greatest position holds
+    /// every command whose commit any survivor has stored. Under Multi-Paxos, it may lack later
+    /// commands that were acknowledged too.
+    #[deprecated(since = "0.1.6", note = "use `LogTail::combine`")]
     pub position: (Epoch, Index),
     /// The commands after the last event that was taken. Some may have been acknowledged to clients,
     /// and others may never have been committed.
@@ -68,6 +70,41 @@ pub struct LogTail {
     /// Whether the node stores later commands that are left out. Multi-Paxos accepts them although it
     /// has missed an earlier one, without which they cannot be applied. They may have been acknowledged.
     pub has_gap: bool,
+    history: History,
+    /// The last entry that the application has taken.
+    last_taken: Index,
+    /// The last entry that is stored, also behind a gap.
+    last_stored: Index,
+}
+
+impl LogTail {
+    /// Chooses among the tails of one cluster's survivors, by [`History::combine`]. Returns the
+    /// position in `tails` of the survivor whose state to continue, and the tail to apply to that
+    /// state. This tail includes the commands that only other survivors hold.
+    ///
+    /// `None` if `tails` is empty.
+    #[must_use]
+    pub fn combine(tails: &[Self]) -> Option<(usize, Self)> {
+        let (position, history) = History::combine(tails.iter().map(|tail| &tail.history))?;
+        let behind_gaps = tails.iter().filter(|tail| tail.has_gap).map(|tail| tail.last_stored);
+        let last_stored = behind_gaps.fold(history.last(), Index::max);
+        Some((position, Self::new(history, tails.get(position)?.last_taken, last_stored)))
+    }
+
+    #[allow(deprecated, reason = "released programs read the position")]
+    fn new(history: History, last_taken: Index, last_stored: Index) -> Self {
+        let runs = history.runs.iter().filter(|entries| entries.kind() == EntryKind::Command);
+        let commands =
+            runs.filter_map(|entries| entries.cut(last_taken.next()..entries.last().next()));
+        Self {
+            position: history.rank(),
+            commands: commands.collect(),
+            has_gap: last_stored > history.last(),
+            history,
+            last_taken,
+            last_stored,
+        }
+    }
 }
 
 /// Import, restore and recovery under Raft and Multi-Paxos.
@@ -130,9 +167,10 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
     }
 
     /// The commands that this node has stored but not delivered, for the recovery from a lost quorum.
-    /// [`open`](Self::open) a survivor without connecting it, step it once, and apply its events and
-    /// then these commands, apart from those that a state on disk already includes. Pass the
-    /// resulting state to [`create_from`](Self::create_from).
+    /// [`open`](Self::open) each survivor without connecting it, step it once, and apply its events.
+    /// [`LogTail::combine`] then names a survivor and the commands to apply to its state, apart from
+    /// those that a state on disk already includes. Pass the resulting state to
+    /// [`create_from`](Self::create_from).
     ///
     /// `None` while a snapshot or other events remain to be taken, because the commands would not
     /// follow the application's state.
@@ -144,14 +182,7 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
         if !has_started || !self.events.is_empty() {
             return None;
         }
-        let runs = history.runs.iter().filter(|entries| entries.kind() == EntryKind::Command);
-        let commands =
-            runs.filter_map(|entries| entries.cut(last_taken.next()..entries.last().next()));
-        Some(LogTail {
-            position: (history.accepted, history.last()),
-            commands: commands.collect(),
-            has_gap: self.protocol.view()?.last > history.last(),
-        })
+        Some(LogTail::new(history, last_taken, self.protocol.view()?.last))
     }
 }
 

@@ -2,7 +2,7 @@
 //! commands and its own state: no-ops, membership entries and manifests stay inside the node.
 
 use super::{
-    Node, NodeError, NodeOptions, NodeProtocol, QueuedInput, Store,
+    DropReason, Node, NodeError, NodeOptions, NodeProtocol, QueuedInput, Store,
     adapter::Adapter as _,
     founding::Origin,
     handovers::Handovers,
@@ -19,7 +19,7 @@ use crate::{
     },
     log::{Commands, EntryKind, Run},
 };
-use alloc::{boxed::Box, collections::VecDeque, string::String, vec::Vec};
+use alloc::{boxed::Box, collections::VecDeque, format, string::String, vec::Vec};
 use bytes::Bytes;
 
 const PROPOSAL_BYTES_MAX: usize = 64 << 20;
@@ -89,7 +89,8 @@ pub enum LogEvent {
         /// The new leader.
         leader: NodeId,
     },
-    /// A problem that an operator must see, such as a new [`Node::warning`].
+    /// A problem that an operator must see, such as a new [`Node::warning`], or the first message
+    /// of a peer that was [dropped](Node::dropped_messages) for some reason.
     #[non_exhaustive]
     Warning {
         /// The problem and its remedy.
@@ -203,6 +204,14 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
 }
 
 impl<P: NodeProtocol, S: Store> Node<P, S> {
+    #[cold]
+    pub(super) fn report_drop(&mut self, from: NodeId, reason: &DropReason) {
+        if self.peers.count_drop(from, reason.clone()) {
+            let message = format!("a message from node {from} was dropped, because {reason}");
+            self.events.extend(P::Event::log_event(LogEvent::Warning { message }));
+        }
+    }
+
     pub(super) fn report_new_warning(&mut self) {
         let warning = self.protocol.warning();
         if warning != self.log.last_warning {

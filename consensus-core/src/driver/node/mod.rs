@@ -396,6 +396,13 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
         self.journal.metadata.node
     }
 
+    /// The [cluster ID](NodeOptions::cluster) that this node was created with. A node that
+    /// [joins](Self::join) needs the same.
+    #[must_use]
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.journal.metadata.origin.map(|origin| origin.cluster)
+    }
+
     /// The leader or coordinator, as far as this node knows.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
@@ -421,7 +428,8 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
     }
 
     /// For each peer whose messages were dropped since the start: how many, and the latest reason.
-    /// A count that keeps growing needs an operator.
+    /// A count that keeps growing needs an operator. A replicated log also reports the first drop
+    /// for each peer and reason as a [`LogEvent::Warning`].
     pub fn dropped_messages(&self) -> impl Iterator<Item = (NodeId, u64, &DropReason)> {
         self.peers.dropped_messages()
     }
@@ -448,6 +456,7 @@ impl<P: NodeProtocol, S> fmt::Debug for Node<P, S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Node")
             .field("id", &self.journal.metadata.node)
+            .field("cluster", &self.journal.metadata.origin.map(|origin| origin.cluster))
             .field("status", &self.protocol.status())
             .finish_non_exhaustive()
     }

@@ -17,6 +17,7 @@ use crate::{
 };
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use bytes::Bytes;
+use core::mem::{self, Discriminant};
 
 const HEADER_VERSION: u8 = 1;
 /// The sender's [`Origin`] follows the version. Releases before 0.1.5 could not compare it, and drop
@@ -83,6 +84,8 @@ pub(super) struct Peers {
     /// The record for which the newest held messages of earlier steps wait.
     pub(super) held_lsn: Lsn,
     dropped_messages: BTreeMap<NodeId, (u64, DropReason)>,
+    /// The kinds of reason for which each peer has had a message dropped.
+    drop_kinds: Vec<(NodeId, Discriminant<DropReason>)>,
     buffer: Vec<u8>,
     pub(super) links: Links,
 }
@@ -117,6 +120,7 @@ impl Peers {
             pending_standing: None,
             held_lsn: Lsn::ZERO,
             dropped_messages: BTreeMap::new(),
+            drop_kinds: Vec::new(),
             buffer: Vec::new(),
             links,
         }
@@ -338,10 +342,14 @@ impl Peers {
         }
     }
 
-    #[cold]
-    pub(super) fn count_drop(&mut self, from: NodeId, reason: DropReason) {
+    /// Returns whether this is the peer's first drop for that kind of reason.
+    pub(super) fn count_drop(&mut self, from: NodeId, reason: DropReason) -> bool {
+        let kind = (from, mem::discriminant(&reason));
+        let is_first = !self.drop_kinds.contains(&kind);
+        self.drop_kinds.extend(is_first.then_some(kind));
         let count = self.dropped_messages.get(&from).map_or(0, |(count, _)| *count);
         self.dropped_messages.insert(from, (count + 1, reason));
+        is_first
     }
 
     pub(super) fn dropped_messages(&self) -> impl Iterator<Item = (NodeId, u64, &DropReason)> {

@@ -247,7 +247,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             None => Err(DecodeError::Truncated { what: "message", missing: 1 }),
         };
         if let Err(error) = result {
-            self.peers.count_drop(from, error.into());
+            self.report_drop(from, &error.into());
         }
         Ok(())
     }
@@ -268,7 +268,7 @@ impl<P: NodeProtocol, S: Store> Node<P, S> {
             match self.peers.check_header(from, message, &self.protocol, metadata) {
                 Ok(accepted) => accepted,
                 Err(reason) => {
-                    self.peers.count_drop(from, reason);
+                    self.report_drop(from, &reason);
                     return Ok(None);
                 }
             };

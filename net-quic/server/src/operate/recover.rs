@@ -264,11 +264,13 @@ fn report_damage(scan: &SurvivorScan, will_create: bool) -> anyhow::Result<()> {
         crate::output::showln!("{line}");
     }
     let program = crate::program::name();
-    let best_survivor = Survivor::best(&scan.survivors);
+    let best_survivor = Survivor::combine(&scan.survivors);
     let snapshots = scan.snapshots.iter();
     let newest_snapshot = snapshots.max_by_key(|snapshot| snapshot.manifest().index);
     let is_uncovered = |snapshot: &&Backup| {
-        best_survivor.is_none_or(|best_survivor| !best_survivor.covers(snapshot.manifest()))
+        best_survivor
+            .as_ref()
+            .is_none_or(|best_survivor| !best_survivor.covers(snapshot.manifest()))
     };
     let newest_snapshot = newest_snapshot.filter(is_uncovered);
     let remedy = newest_snapshot.map(|snapshot| {
@@ -300,7 +302,7 @@ fn report_survivors(survivors: &[Survivor], old_copies: &OldCopies) -> anyhow::R
         return Err(refused(RecoveryError::DifferentClusters(dirs)));
     }
     let best_survivor =
-        Survivor::best(survivors).ok_or_else(|| refusal("no data directory was given"))?;
+        Survivor::combine(survivors).ok_or_else(|| refusal("no data directory was given"))?;
     for survivor in survivors {
         crate::output::showln!("{survivor}");
     }
