@@ -2,6 +2,8 @@
 
 # How the long tier is built. With other features or another profile, cargo would build almost everything again.
 long_build=(--locked --profile long --all-features)
+# RUSTFLAGS replaces the flag in `.cargo/config.toml`, without which the tests of exact replay fail.
+[[ -z ${RUSTFLAGS+set} || $RUSTFLAGS = *tokio_unstable* ]] || export RUSTFLAGS="$RUSTFLAGS --cfg tokio_unstable"
 
 step() { printf '\n== [%4d s] %s\n' "$SECONDS" "$*"; }
 

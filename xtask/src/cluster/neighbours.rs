@@ -59,6 +59,17 @@ mod tests {
             assert_eq!(supervisor_pid(&line), pid, "{file}");
         }
         assert_eq!(supervisor_pid("cat raft-4711-0/node-1.toml"), None);
+        assert!(beside_a_node(any_running));
+    }
+
+    #[test]
+    #[ignore = "needs ps: run `.ci/long xtask`"]
+    fn nodes_are_found_with_ps() {
+        let command_lines = beside_a_node(command_lines_from_ps).expect("install ps");
+        assert!(command_lines.iter().any(|line| supervisor_pid(line) == Some(1)));
+    }
+
+    fn beside_a_node<T>(look: fn() -> T) -> T {
         // A process that blocks on its input, with a node's arguments on its command line.
         let mut node = Command::new("sh")
             .args(["-c", "read line", "node"])
@@ -66,14 +77,9 @@ mod tests {
             .stdin(Stdio::piped())
             .spawn()
             .expect("there is a shell");
-        let has_neighbours = any_running();
-        let command_lines = command_lines_from_ps();
+        let result = look();
         drop(node.stdin.take());
         node.wait().expect("it ends");
-        assert!(has_neighbours);
-        match command_lines {
-            Some(lines) => assert!(lines.iter().any(|line| supervisor_pid(line) == Some(1))),
-            None => crate::output::showln!("skipped: ps is not installed"),
-        }
+        result
     }
 }

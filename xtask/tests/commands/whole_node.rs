@@ -41,9 +41,8 @@ fn every_kind_of_node_passes_and_replays_in_another_process() {
             assert!(first_run["checks"][property].as_u64() > Some(0), "{first_run}");
             let digest = &first_run["whole_node"]["digest"];
             assert!(digest.is_string(), "{first_run}");
-            if net_quic::simulation::Simulation::REPLAYS_EXACTLY {
-                assert_eq!(*digest, second_run["whole_node"]["digest"], "{flags}");
-            }
+            let hint = "an exact replay needs `--cfg tokio_unstable`";
+            assert_eq!(*digest, second_run["whole_node"]["digest"], "{flags}; {hint}");
         }
     }
 }
