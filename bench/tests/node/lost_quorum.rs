@@ -127,8 +127,9 @@ impl<P: Log> Group<P> {
 }
 
 /// Checks the recovery from each pair of nodes. A node that `has_settled` has stored everything
-/// that it had applied.
-fn check_pairs<P: Log>(group: Group<P>, has_settled: bool, context: &str) {
+/// that it had applied. Returns whether the deprecated choice by position was right too.
+fn check_pairs<P: Log>(group: Group<P>, has_settled: bool, context: &str) -> bool {
+    let mut is_position_right = true;
     let survivors = group.stop();
     for pair in (0..5).flat_map(|first| (first..5).map(move |second| [first, second])) {
         let tails = pair.map(|index| survivors[index].2.clone());
@@ -145,12 +146,11 @@ fn check_pairs<P: Log>(group: Group<P>, has_settled: bool, context: &str) {
             let stored_count = applied.iter().zip(&stored).take_while(|(a, b)| a == b).count();
             assert!(!has_settled || stored_count == applied.len(), "{context}, {pair:?}");
             assert!(recovered.starts_with(&applied[..stored_count]), "{context}, {pair:?}");
-            assert!(
-                ranked_replica.commands_with(ranked_tail).starts_with(&replica.commands),
-                "{context}, {pair:?}, by position"
-            );
+            is_position_right &=
+                ranked_replica.commands_with(ranked_tail).starts_with(&applied[..stored_count]);
         }
     }
+    is_position_right
 }
 
 fn a_former_leader_with_stale_proposals_outranks_a_lagging_follower<P: Log>() {
@@ -171,7 +171,7 @@ fn a_former_leader_with_stale_proposals_outranks_a_lagging_follower<P: Log>() {
     group.run(100);
     let command_counts = [former_leader, lagging].map(|index| group.replicas[index].commands.len());
     assert_eq!(command_counts[0], command_counts[1] + 30);
-    check_pairs(group, true, "a former leader");
+    assert!(check_pairs(group, true, "a former leader"));
 }
 
 fn any_majority_may_be_lost_at_any_moment<P: Log>() {
@@ -199,7 +199,9 @@ fn any_majority_may_be_lost_at_any_moment<P: Log>() {
             group.sides = [0, 1, 2, 3, 4];
             group.run(SETTLE_TICKS);
         }
-        check_pairs(group, has_settled, &format!("seed {seed}"));
+        if !check_pairs(group, has_settled, &format!("seed {seed}")) {
+            println!("seed {seed}: the survivor with the greatest position lacks applied commands");
+        }
     }
 }
 

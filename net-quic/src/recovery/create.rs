@@ -109,7 +109,9 @@ impl<'a> RecoveryOptions<'a> {
         survivors: &[Survivor],
         temp_dir: &Path,
     ) -> Result<SeedData, RecoveryError> {
-        let best_survivor = &Survivor::combine(survivors).ok_or(RecoveryError::NoGroups)?;
+        let (base, combined) =
+            Survivor::base_and_combined(survivors).ok_or(RecoveryError::NoGroups)?;
+        let best_survivor = &combined;
         let origin = |survivor: &Survivor| (survivor.cluster(), survivor.group());
         if let Some(other_survivor) =
             survivors.iter().find(|other_survivor| origin(other_survivor) != origin(best_survivor))
@@ -123,10 +125,15 @@ impl<'a> RecoveryOptions<'a> {
         };
         let mut seed_data = seed_from_state(best_survivor, None, temp_dir)?
             .map_or_else(|| best_survivor.seed_data(), Ok)?;
-        let unchanged_best = Survivor::best(survivors).ok_or(RecoveryError::NoGroups)?;
+        // The state of a damaged survivor replaces the end of its own log, but not the entries of others.
+        if combined.last() > base.last() {
+            for entries in &combined.seed_data()?.history.runs {
+                seed_data.history.follow_with(entries);
+            }
+        }
         // A node whose log is full keeps applying, so the shortest log may have the newest state.
         for other_survivor in
-            survivors.iter().filter(|other_survivor| !std::ptr::eq(*other_survivor, unchanged_best))
+            survivors.iter().filter(|other_survivor| !std::ptr::eq(*other_survivor, base))
         {
             let last_index = Some(seed_data.history.last());
             seed_data = seed_from_state(other_survivor, last_index, temp_dir)?.unwrap_or(seed_data);

@@ -173,21 +173,31 @@ impl Survivor {
         }
     }
 
-    /// Picks the survivor with the most complete log, by [`History::combine`]. Under Multi-Paxos,
-    /// other survivors may hold entries that it lacks, so recover from all of them.
+    /// Picks the survivor with the highest [rank](History::rank), apart from those whose log ends
+    /// before another's commit index. Under Multi-Paxos, other survivors may hold entries that it
+    /// lacks, so recover from all of them.
     #[must_use]
     pub fn best(survivors: &[Self]) -> Option<&Self> {
-        let (position, _) = History::combine(survivors.iter().map(|survivor| &survivor.history))?;
-        survivors.get(position)
+        let commit_index_max = survivors.iter().map(Self::committed).max();
+        survivors
+            .iter()
+            .filter(|survivor| Some(survivor.last()) >= commit_index_max)
+            .max_by_key(|survivor| survivor.history.rank())
     }
 
-    /// What a recovery keeps: the [best](Self::best) survivor, with the entries that only the others
-    /// hold.
+    /// What a recovery keeps: one survivor, with the entries that only the others hold. See
+    /// [`History::combine`].
     #[must_use]
     pub fn combine(survivors: &[Self]) -> Option<Self> {
+        Self::base_and_combined(survivors).map(|(_, combined)| combined)
+    }
+
+    /// Like [`combine`](Self::combine), but also returns that survivor as it was read.
+    pub(super) fn base_and_combined(survivors: &[Self]) -> Option<(&Self, Self)> {
         let histories = survivors.iter().map(|survivor| &survivor.history);
         let (position, history) = History::combine(histories)?;
-        Some(Self { history, ..survivors.get(position)?.clone() })
+        let base = survivors.get(position)?;
+        Some((base, Self { history, ..base.clone() }))
     }
 
     /// The data directory.

@@ -5,14 +5,14 @@ use crate::{Epoch, Index, log::Run};
 use alloc::vec::Vec;
 
 impl History {
-    /// Combines the logs of one group's surviving nodes. Returns the position of the best survivor
-    /// in `survivors`, and a history that starts from that survivor's snapshot. It holds every
-    /// committed entry that any survivor holds, also if no survivor has recorded the commit.
+    /// Combines the logs of one group's surviving nodes. Returns the position of one survivor in
+    /// `survivors`, and a history that starts from that survivor's snapshot. It holds every entry
+    /// whose commit a survivor has recorded, or that a survivor accepted in the epoch that committed it.
     ///
     /// Under Raft, that is the log of the survivor that would win an election. Under Multi-Paxos,
     /// no single log need have all these entries, so each slot gets the entry with the highest
-    /// ballot, as in phase 1. The best survivor is then the one whose log agrees longest with the
-    /// result.
+    /// ballot, as in phase 1. The chosen survivor is then the one whose log agrees longest with the
+    /// result. A history ends at a node's first empty slot, so later slots of that node do not count.
     ///
     /// `None` if there is no survivor.
     #[must_use]
@@ -23,7 +23,7 @@ impl History {
         if survivors.iter().all(|log| log.acceptances.is_none()) {
             let (position, best) = candidates
                 .filter(|(_, log)| log.last() >= most_informed.last_committed())
-                .max_by_key(|(_, log)| (log.accepted, log.last()))?;
+                .max_by_key(|(_, log)| log.rank())?;
             return Some((position, best.clone()));
         }
 
@@ -32,7 +32,7 @@ impl History {
             merged.follow_with_accepted(&entries, epoch);
         }
         let (position, best) =
-            candidates.max_by_key(|(_, log)| (log.agrees_through(&merged), log.accepted))?;
+            candidates.max_by_key(|(_, log)| (log.agrees_through(&merged), log.rank()))?;
         let mut combined = best.prefix(best.agrees_through(&merged));
         while let Some((epoch, entries)) = merged.accepted_from(combined.last().next()) {
             combined.follow_with_accepted(&entries, epoch);
@@ -42,11 +42,19 @@ impl History {
         Some((position, combined))
     }
 
-    /// Orders survivors as far as one value per survivor can. Under Multi-Paxos, the ballot of the
-    /// last slot says nothing about earlier slots, so the commit index takes its place.
-    pub(crate) fn rank(&self) -> (Epoch, Index) {
-        let by_commit_index = Epoch::of_term(self.last_committed().0);
-        (if self.acceptances.is_some() { by_commit_index } else { self.accepted }, self.last())
+    /// Orders the logs of one group, if only one of them can be kept: the highest epoch in which an
+    /// entry was accepted, and the last entry that is of that epoch or committed. This is exact for
+    /// Raft. Under Multi-Paxos, a log of a lower rank may have committed entries that this one lacks,
+    /// which only [`combine`](Self::combine) keeps.
+    #[must_use]
+    pub fn rank(&self) -> (Epoch, Index) {
+        let Some(acceptances) = &self.acceptances else {
+            return (self.accepted, self.last());
+        };
+        let snapshot = self.snapshot.iter().map(|manifest| (manifest.epoch, manifest.index));
+        let runs = acceptances.iter().map(|(last, epoch)| (*epoch, *last));
+        let (epoch, last) = snapshot.chain(runs).max().unwrap_or((self.accepted, Index::ZERO));
+        (epoch, last.max(self.last_committed()))
     }
 
     fn last_committed(&self) -> Index {
@@ -145,6 +153,7 @@ mod tests {
         for committed in [1, 3] {
             let former_leader = slots(0, committed, &[(2, "abc"), (1, "xy")]);
             let lagging = slots(0, 1, &[(2, "a")]);
+            assert!(former_leader.rank() > lagging.rank());
             assert_eq!(combine([former_leader, lagging]), (0, "abcxy".into()));
         }
     }
@@ -167,6 +176,14 @@ mod tests {
     fn a_committed_slot_outranks_any_ballot_and_a_snapshot_is_continued() {
         let survivors = [slots(2, 3, &[(1, "c")]), slots(0, 0, &[(2, "xyzde")])];
         assert_eq!(combine(survivors), (0, "cde".into()));
+    }
+
+    /// A busy node records its commit index late.
+    #[test]
+    fn a_longer_log_of_the_same_ballot_outranks_a_higher_commit_index() {
+        let survivors = [slots(2, 2, &[]), slots(0, 1, &[(1, "abcd")])];
+        assert!(survivors[1].rank() > survivors[0].rank());
+        assert_eq!(combine(survivors), (0, "cd".into()));
     }
 
     /// Figure 8 of the Raft paper: the entry with the higher term is not the committed one.

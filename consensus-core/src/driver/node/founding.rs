@@ -59,9 +59,8 @@ impl Field for Origin {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct LogTail {
-    /// The rank of this survivor, and its last entry. The survivor with the greatest position holds
-    /// every command whose commit any survivor has stored. Under Multi-Paxos, it may lack later
-    /// commands that were acknowledged too.
+    /// The [rank](History::rank) of this survivor's log. Under Multi-Paxos, the survivor with the
+    /// greatest position may still lack commands that another has applied.
     #[deprecated(since = "0.1.6", note = "use `LogTail::combine`")]
     pub position: (Epoch, Index),
     /// The commands after the last event that was taken. Some may have been acknowledged to clients,
@@ -73,36 +72,33 @@ pub struct LogTail {
     history: History,
     /// The last entry that the application has taken.
     last_taken: Index,
-    /// The last entry that is stored, also behind a gap.
-    last_stored: Index,
 }
 
 impl LogTail {
     /// Chooses among the tails of one cluster's survivors, by [`History::combine`]. Returns the
     /// position in `tails` of the survivor whose state to continue, and the tail to apply to that
-    /// state. This tail includes the commands that only other survivors hold.
+    /// state. This tail includes the commands that only other survivors hold, and
+    /// [has a gap](Self::has_gap) if any of them has.
     ///
     /// `None` if `tails` is empty.
     #[must_use]
     pub fn combine(tails: &[Self]) -> Option<(usize, Self)> {
         let (position, history) = History::combine(tails.iter().map(|tail| &tail.history))?;
-        let behind_gaps = tails.iter().filter(|tail| tail.has_gap).map(|tail| tail.last_stored);
-        let last_stored = behind_gaps.fold(history.last(), Index::max);
-        Some((position, Self::new(history, tails.get(position)?.last_taken, last_stored)))
+        let has_gap = tails.iter().any(|tail| tail.has_gap);
+        Some((position, Self::new(history, tails.get(position)?.last_taken, has_gap)))
     }
 
     #[allow(deprecated, reason = "released programs read the position")]
-    fn new(history: History, last_taken: Index, last_stored: Index) -> Self {
+    fn new(history: History, last_taken: Index, has_gap: bool) -> Self {
         let runs = history.runs.iter().filter(|entries| entries.kind() == EntryKind::Command);
         let commands =
             runs.filter_map(|entries| entries.cut(last_taken.next()..entries.last().next()));
         Self {
             position: history.rank(),
             commands: commands.collect(),
-            has_gap: last_stored > history.last(),
+            has_gap,
             history,
             last_taken,
-            last_stored,
         }
     }
 }
@@ -182,7 +178,8 @@ impl<P: Algorithm<Request = Request, Event = Event>, S: Store> Node<P, S> {
         if !has_started || !self.events.is_empty() {
             return None;
         }
-        Some(LogTail::new(history, last_taken, self.protocol.view()?.last))
+        let has_gap = self.protocol.view()?.last > history.last();
+        Some(LogTail::new(history, last_taken, has_gap))
     }
 }
 
