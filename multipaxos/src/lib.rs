@@ -194,6 +194,7 @@
 //!   without a gap. A replica takes its own value as chosen if it has that leader's ballot.
 //! - An accept or a page is resent only on evidence of loss. To find out, the leader may propose a
 //!   *probing no-op* behind a large value, and an acceptor sends an empty page (`flow/`).
+//! - A leader steps down if a quorum responds to its heartbeats, but keeps losing the same accept.
 //! - An acceptor that has replaced slots by a snapshot responds with `Trimmed`. Its promise counts
 //!   once the candidate has installed that snapshot.
 //! - Reads take no slot: a quorum confirms the leader's ballot, or has granted it a lease.

@@ -9,7 +9,7 @@ use crate::{
 };
 use alloc::{boxed::Box, vec, vec::Vec};
 use consensus_core::{
-    Early, Effects, Epoch, Index, Lsn, NodeId, Since, Time, Token, Unsynced,
+    Early, Effects, Epoch, IgnoredInEq, Index, Lsn, NodeId, Since, Time, Token, Unsynced,
     contract::replicated_log::{Event, Reason},
     log::{EntryKind, Place, Run},
     rest::LeaderRest,
@@ -460,6 +460,7 @@ impl Raft {
             committed_bytes: 0,
             pending_write: None,
             idle_check_count: 0,
+            paused_checks_left: IgnoredInEq(0),
             reads: LeaderReads::default(),
             quiescence: LeaderRest::default(),
             transfer: None,
@@ -485,7 +486,8 @@ impl Raft {
     const IDLE_CHECKS_PER_DISK_PROBE: u8 = 8;
 
     /// Runs once per election timeout. The leader steps down if it has not heard from a quorum
-    /// [Ongaro14 §6.2], or if a local write is overdue.
+    /// [Ongaro14 §6.2], or if a local write is overdue. It [pauses](crate::flow::stall) if it hears a
+    /// quorum that commits nothing.
     pub(crate) fn on_check_quorum(&mut self, now: Time, effects: &mut Effects<Self>) {
         let min_election_timeout = *self.config.election_timeout.start();
         let (node, commit) = (self.config.node, self.commit);
@@ -520,6 +522,7 @@ impl Raft {
             .filter_map(|progress| progress.begin_check_period().then_some(progress.peer));
         let active_peers: Vec<NodeId> = responsive_peers.collect();
         if !self.config.check_quorum
+            || self.check_stall(now, effects)
             || self.voters().is_quorum(|voter| voter == node || active_peers.contains(&voter))
         {
             effects.set_timer(Timer::CheckQuorum, min_election_timeout..=min_election_timeout);

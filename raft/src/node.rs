@@ -6,7 +6,7 @@ use crate::{
         read::{ForwardedReads, LeaderReads},
         status::{Role as RoleStatus, Status},
     },
-    flow::{pending_write::PendingWrite, progress::Progress},
+    flow::{pending_write::PendingWrite, progress::Progress, stall::Stall},
     message::{Heartbeat, HeartbeatResponse, Message},
     record::Record,
 };
@@ -59,6 +59,9 @@ pub(crate) struct Leader {
     pub(crate) pending_write: Option<PendingWrite>,
     /// Quorum checks since the last local disk write.
     pub(crate) idle_check_count: u8,
+    /// Quorum checks until the end of a [pause](crate::flow::stall), or zero. A pause is like lost
+    /// messages, so the model checker need not tell these states apart.
+    pub(crate) paused_checks_left: IgnoredInEq<u128>,
     /// The pending leadership transfer.
     pub(crate) transfer: Option<crate::extensions::transfer::LeadershipTransfer>,
     /// The leader is no longer a voter. It commits the entries that it has accepted, and accepts no
@@ -135,6 +138,7 @@ pub struct Raft {
     /// The record on which the disk hung while this node led. It does not campaign until that
     /// record is durable.
     pub(crate) stalled_write: Option<Since>,
+    pub(crate) stall: IgnoredInEq<Stall>,
     pub(crate) wal_positions: IgnoredInEq<crate::extensions::reclaim::WalPositions>,
     /// Idle heartbeats after which a leader offers to quiesce. `None` disables quiescence.
     pub(crate) quiesce_after_heartbeats: Option<u8>,

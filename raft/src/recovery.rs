@@ -166,6 +166,7 @@ impl Recovery {
             #[cfg(feature = "faults")]
             quiesces_without_consent: false,
             late_restore: None,
+            stall: IgnoredInEq(crate::flow::stall::Stall::at(Index::ZERO)),
         })
     }
 }

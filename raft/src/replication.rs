@@ -138,7 +138,7 @@ impl Raft {
             return;
         };
         let history_and_base = (&self.members, self.log.base());
-        for progress in &mut leader.progress {
+        for progress in leader.progress.iter_mut().filter(|progress| !*progress.is_paused) {
             let mut sent_append = false;
             if let Some(resend_index) = progress.resend_entry.take() {
                 // By log matching, if this entry matches then so do all earlier ones
@@ -318,7 +318,7 @@ impl Raft {
         let round = leader.reads.begin_round(now, self.config.lease_percent.is_some());
         leader.quiescence.heartbeat(round, offers_quiescence);
         let round = if offers_quiescence && !skips_consent { rest::offer(round) } else { round };
-        for progress in &mut leader.progress {
+        for progress in leader.progress.iter_mut().filter(|progress| !*progress.is_paused) {
             progress.announced_commit = progress.announced_commit.max(commit);
             effects.send_early(
                 progress.peer,

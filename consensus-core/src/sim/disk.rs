@@ -57,6 +57,8 @@ pub(crate) struct Disk {
     pub(crate) syncs_in_flight: u32,
     /// There is no space: no sync starts.
     pub(crate) is_full: bool,
+    /// No sync starts, and the node is not told why.
+    pub(crate) is_hung: bool,
     /// The next sync fails.
     pub(crate) fails_next_sync: bool,
     /// Extra latency of every sync, in nanoseconds.
@@ -78,6 +80,7 @@ impl Disk {
             reported_lsn: 0,
             syncs_in_flight: 0,
             is_full: false,
+            is_hung: false,
             fails_next_sync: false,
             extra_latency_nanos: 0,
             snapshots: VecDeque::new(),
@@ -141,12 +144,12 @@ impl Disk {
 
     /// Whether output waits for records that no pending sync covers.
     pub(crate) fn needs_sync(&self) -> bool {
-        self.forced_lsn > self.sync_target_lsn && !self.is_full
+        self.forced_lsn > self.sync_target_lsn && !self.is_full && !self.is_hung
     }
 
     /// Whether there are records that no pending sync covers.
     pub(crate) fn is_dirty(&self) -> bool {
-        self.last_lsn > self.sync_target_lsn && !self.is_full
+        self.last_lsn > self.sync_target_lsn && !self.is_full && !self.is_hung
     }
 
     /// Starts a sync of everything written so far.

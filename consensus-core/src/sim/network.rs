@@ -132,6 +132,13 @@ impl Network {
         self.links[from * self.node_count + to].extra_delay_nanos = extra_delay_nanos;
     }
 
+    /// Loses the messages on this link that are longer than `bytes_max`. Needs limited bandwidth,
+    /// without which messages have no size.
+    pub(crate) fn limit_message_size(&mut self, from: usize, to: usize, bytes_max: usize) {
+        let bandwidth = self.bandwidth.as_mut().expect("messages have sizes");
+        bandwidth.limit_message_size(from * self.node_count + to, bytes_max);
+    }
+
     pub(crate) fn is_open(&self, from: usize, to: usize) -> bool {
         self.links[from * self.node_count + to].close_count == 0
     }

@@ -205,12 +205,15 @@ impl MultiPaxos {
             return covered_index;
         };
         // A window counts chosen slots as accepted even if the peer lacks them, which only its
-        // heartbeat reports reveal. Include silent nodes, which may be restarting. Without elections
-        // there are no reports.
-        let has_heartbeats = self.config.options.elections;
-        let peer_indexes = leader.windows.iter().map(|window| match has_heartbeats {
-            true => window.holds_through(self.heartbeats.highest_reported_chosen(window.peer)),
-            false => window.accepted_through,
+        // heartbeat reports reveal. Without elections there are no reports.
+        let peer_indexes = leader.windows.iter().map(|window| {
+            if !self.config.options.elections {
+                return window.accepted_through;
+            }
+            // A silent node may be restarting. It records its chosen index lazily, so it may then need
+            // slots that it had reported as chosen.
+            let reported_chosen = self.heartbeats.recent_chosen_index(window.peer);
+            reported_chosen.map_or(Index::ZERO, |chosen_index| window.holds_through(chosen_index))
         });
         let slowest_peer_index = peer_indexes.min().unwrap_or(covered_index);
         let mut trim_through = covered_index;

@@ -128,6 +128,14 @@ impl DuelBackoff {
     /// The wait must grow faster than the queue, to which every campaign adds a page.
     const GROWTH: u8 = 4;
 
+    /// Enough for the other nodes to miss their leader and to campaign.
+    const MAKE_WAY_ROUNDS: u8 = 12;
+
+    /// For a leader that steps down so that another node leads.
+    pub(crate) const fn make_way(&mut self) {
+        self.remaining_rounds = Self::MAKE_WAY_ROUNDS;
+    }
+
     pub(crate) const fn on_attempt_round(&mut self) {
         self.attempt_rounds = self.attempt_rounds.saturating_add(1);
     }

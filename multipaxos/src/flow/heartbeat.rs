@@ -278,7 +278,16 @@ impl MultiPaxos {
 
     /// Notes that record `lsn` holds `payload_bytes` of accepted values.
     #[inline]
-    pub(crate) fn note_write(&mut self, lsn: Lsn, payload_bytes: usize, effects: &Effects<Self>) {
+    pub(crate) fn note_write(
+        &mut self,
+        lsn: Lsn,
+        payload_bytes: usize,
+        effects: &mut Effects<Self>,
+    ) {
+        // Once per round, the chosen index shares the sync of such a record.
+        if self.chosen_recorded < self.heartbeats.chosen_history[0] {
+            self.record_chosen(effects);
+        }
         if payload_bytes > self.config.options.append_bytes_max / LARGE_WRITE_DIVISOR {
             self.heartbeats.writes.large_record = Since::new(lsn, effects.durable());
         }
@@ -437,8 +446,8 @@ impl MultiPaxos {
         self.heartbeats.chosen_history = [self.chosen_index, previous_chosen, older_chosen];
         if self.chosen_recorded < self.chosen_index && previous_chosen == self.chosen_index {
             // Record the chosen index. Otherwise this node would fetch its last entries after a
-            // restart, and get a snapshot if they were trimmed. The record costs a sync, so wait
-            // until the group is idle.
+            // restart, and get a snapshot if they were trimmed. The group is idle, so no other
+            // record shares the sync.
             self.record_chosen(effects);
         }
         self.heartbeats.quorum_connected = !self.config.options.elections
@@ -496,12 +505,32 @@ impl MultiPaxos {
                 >= Some(earlier_chosen.max(leader.last_recovered))
     }
 
-    /// Steps down if no quorum is reachable, or if a peer reports a higher promise and would thus
-    /// reject this leader.
+    /// Whether this leader's accepts cannot reach a quorum although its heartbeats do, as on a path that
+    /// drops large messages, and the other voters could do without it.
+    fn blocks_other_leaders(&self) -> bool {
+        let Role::Leader(leader) = &self.role else {
+            return false;
+        };
+        let loses_accepts = |voter| {
+            leader.windows.iter().any(|window| window.peer == voter && window.loses_accepts())
+        };
+        let configuration = self.memberships.current_configuration();
+        let may_accept = |voter| self.is_responsive(voter) && !loses_accepts(voter);
+        configuration.has_enough(1, loses_accepts)
+            && !configuration.has_enough(configuration.quorums.phase2_size(), may_accept)
+            && configuration.can_decide(|voter| voter != self.config.node)
+    }
+
+    /// Steps down if no quorum is reachable or accepts, or if a peer reports a higher promise and would
+    /// thus reject this leader.
     fn reconsider_leading(&mut self, effects: &mut Effects<Self>) {
         let is_preempted =
             self.heartbeats.responsive_peers().any(|status| status.promised > self.promised);
         if is_preempted || !self.heartbeats.quorum_connected {
+            return self.become_follower(effects);
+        }
+        if self.blocks_other_leaders() {
+            self.heartbeats.duel.make_way();
             return self.become_follower(effects);
         }
         if matches!(&self.role, Role::Leader(leader) if self.chosen_index < leader.last_recovered) {

@@ -6,6 +6,20 @@ use consensus_core::{Backoff, IgnoredInEq, Index, NodeId};
 /// Heartbeat intervals without any acknowledgement before the newest slot is resent.
 const RESEND_AFTER_SILENT_ROUNDS: u8 = 2;
 
+/// A path drops an accept, and has not merely been unlucky, if it loses this many copies in a row.
+const LOST_COPIES_MIN: u8 = 3;
+/// And for this many rounds, because a slow accept looks lost on a transport that reorders messages.
+const LOSS_ROUNDS_MIN: u8 = 24;
+
+/// The losses of the first slot that an acceptor lacks.
+#[derive(Clone, Copy, Debug)]
+struct RepeatedLoss {
+    slot: Index,
+    copy_count: u8,
+    /// The rounds since the first loss.
+    round_count: u8,
+}
+
 /// An accept in flight.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct InFlightAccept {
@@ -52,6 +66,8 @@ pub(crate) struct Window {
     /// Whether the acceptor has acknowledged anything since the last heartbeat.
     recently_acked: bool,
     backoff: Backoff,
+    /// Decides only when the leader steps down, which it may do at any time.
+    repeated_loss: IgnoredInEq<Option<RepeatedLoss>>,
     /// The last chosen index sent to the acceptor.
     pub(crate) announced_chosen: Option<Index>,
     /// The latest `Confirm` round that the acceptor has responded to.
@@ -79,6 +95,7 @@ impl Window {
             has_retransmissions: false,
             recently_acked: false,
             backoff: Backoff::new(RESEND_AFTER_SILENT_ROUNDS),
+            repeated_loss: IgnoredInEq(None),
             announced_chosen: None,
             confirmed_round: 0,
             granted_round: 0,
@@ -287,6 +304,7 @@ impl Window {
             self.backoff = Backoff::new(RESEND_AFTER_SILENT_ROUNDS);
             return None;
         }
+        self.count_repeated_loss();
         if self.inflight.iter().any(|accept| accept.is_overtaken) {
             self.declare_lost(chosen_index, |accept| accept.is_overtaken);
         }
@@ -308,6 +326,28 @@ impl Window {
             }
         }
         None
+    }
+
+    fn count_repeated_loss(&mut self) {
+        let slot = self.accepted_through.next();
+        self.repeated_loss.take_if(|loss| loss.slot != slot);
+        if self.inflight.iter().any(|accept| accept.is_overtaken && accept.first <= slot) {
+            let first_loss = RepeatedLoss { slot, copy_count: 0, round_count: 0 };
+            let loss = self.repeated_loss.get_or_insert(first_loss);
+            loss.copy_count = loss.copy_count.saturating_add(1);
+        }
+        if let Some(loss) = &mut *self.repeated_loss {
+            loss.round_count = loss.round_count.saturating_add(1);
+        }
+    }
+
+    /// Whether small messages reach the acceptor, but the accept of its next slot does not.
+    pub(crate) fn loses_accepts(&self) -> bool {
+        self.repeated_loss.is_some_and(|loss| {
+            loss.slot > self.accepted_through
+                && loss.copy_count >= LOST_COPIES_MIN
+                && loss.round_count >= LOSS_ROUNDS_MIN
+        })
     }
 
     /// Queues the last slot of the newest accept for retransmission. Its other slots stay in

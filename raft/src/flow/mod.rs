@@ -3,3 +3,4 @@
 pub(crate) mod loss;
 pub(crate) mod pending_write;
 pub(crate) mod progress;
+pub(crate) mod stall;

@@ -19,6 +19,9 @@ const WINDOW_DOUBLINGS_MAX: u32 = 16;
 /// acknowledging them again. A single rejection may be older than the acknowledgement.
 const LOST_AFTER_ROUNDS: u8 = 3;
 
+/// A path drops an append, and has not merely been unlucky, if this many copies are lost in a row.
+const LOST_COPIES_MIN: u8 = 2;
+
 /// A voter's rejections of entries that it has acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 struct Contradictions {
@@ -101,6 +104,10 @@ pub(crate) struct Progress {
     contradictions: IgnoredInEq<Contradictions>,
     /// The voter has lost acknowledged entries in this term, as on an old copy of its disk.
     pub(crate) has_lost_entries: bool,
+    /// `matched` when a copy of an append was last lost, and how many copies were lost at that index.
+    lost_copies: IgnoredInEq<(Index, u8)>,
+    /// The leader sends this follower nothing during a [pause](super::stall).
+    pub(crate) is_paused: IgnoredInEq<bool>,
 }
 
 impl Progress {
@@ -130,6 +137,8 @@ impl Progress {
             snapshot_offer: None,
             contradictions: IgnoredInEq(Contradictions { round_count: 0, last_round: None }),
             has_lost_entries: false,
+            lost_copies: IgnoredInEq((Index::ZERO, 0)),
+            is_paused: IgnoredInEq(false),
         }
     }
 
@@ -256,9 +265,23 @@ impl Progress {
             self.loss_probe = self.loss_probe.map(|probe| LossProbe { is_resolved: true, ..probe });
             self.clear_inflight();
             self.state = ReplicationState::Probe(false);
-            self.next = hint.min(rejected_index.previous()).next().max(self.matched.next());
+            let next = hint.min(rejected_index.previous()).next().max(self.matched.next());
+            // Backtracking lowers `next`. If it stays, the append that began there is lost.
+            if core::mem::replace(&mut self.next, next) == next {
+                *self.lost_copies = (self.matched, self.lost_copy_count().saturating_add(1));
+            }
         }
         is_fresh
+    }
+
+    fn lost_copy_count(&self) -> u8 {
+        let (matched, count) = *self.lost_copies;
+        if matched == self.matched { count } else { 0 }
+    }
+
+    /// Whether small messages reach the follower, but its next append does not.
+    pub(crate) fn loses_appends(&self) -> bool {
+        self.lost_copy_count() >= LOST_COPIES_MIN
     }
 
     /// Handles a voter's rejection of an entry that it has acknowledged.

@@ -12,6 +12,7 @@ pub(crate) enum ProgressBug {
     IgnoresLostAppends,
     TimerResendsPayload,
     NeverQuiesces,
+    NeverMakesWay,
 }
 
 std::thread_local! {
@@ -38,6 +39,7 @@ fn each_rule_of_progress_finds_its_bug() {
         (ProgressBug::IgnoresLostAppends, "quorum_serves_soon"),
         (ProgressBug::TimerResendsPayload, "payload_crosses_once"),
         (ProgressBug::NeverQuiesces, "idle_cluster_rests"),
+        (ProgressBug::NeverMakesWay, "quorum_serves_soon"),
     ] {
         let is_found = (0..300).any(|seed| {
             violated_rule(seed, Some(bug)) == Some(rule) && violated_rule(seed, None).is_none()

@@ -38,6 +38,8 @@ struct Link {
     bytes_per_second: u64,
     queue: Queue,
     traffic: Traffic,
+    /// Longer messages are lost.
+    message_bytes_max: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -56,6 +58,7 @@ impl Bandwidth {
             bytes_per_second,
             queue: Queue::default(),
             traffic: Traffic::default(),
+            message_bytes_max: usize::MAX,
         };
         Self {
             links: rates.into_iter().map(new_link).collect(),
@@ -83,6 +86,10 @@ impl Bandwidth {
         self.lost_message_bytes_min = bytes_min;
     }
 
+    pub(super) fn limit_message_size(&mut self, link_index: usize, bytes_max: usize) {
+        self.links[link_index].message_bytes_max = bytes_max;
+    }
+
     /// The traffic of the link that has taken the most bytes since the last call.
     pub(crate) fn take_busiest_traffic(&mut self) -> Traffic {
         let traffic = self.links.iter_mut().map(|link| mem::take(&mut link.traffic));
@@ -105,6 +112,9 @@ impl Bandwidth {
             return None;
         }
         let link = &mut self.links[link_index];
+        if bytes > link.message_bytes_max {
+            return None;
+        }
         link.traffic.bytes += bytes;
         link.traffic.messages += 1;
         link.queue.add(time, bytes as u64 * 1_000_000_000 / link.bytes_per_second);

@@ -8,6 +8,9 @@ use core::{mem, time::Duration};
 /// Writes of this key conflict. No [unique number](Runner::unique_number) equals it.
 const SHARED_KEY: u64 = 0;
 
+/// The longest message on a path that drops large ones.
+pub(super) const SMALL_MESSAGE_BYTES: usize = 2 << 10;
+
 impl Runner<'_> {
     /// Mixes calls with faults, and leaves the last faults in place.
     pub(super) fn disturb(&mut self) -> Result<(), Violation> {
@@ -64,6 +67,52 @@ impl Runner<'_> {
             self.bandwidth().lose_next_message_of(value_bytes);
         }
         Ok(quorum)
+    }
+
+    /// Keeps a leader from committing, although a quorum responds to its heartbeats. Returns the nodes
+    /// that stay healthy, which are a quorum.
+    pub(super) fn hinder_leader(&mut self) -> Result<Vec<usize>, Violation> {
+        let replica = self.random_replica();
+        let leader = self.leader_of(replica);
+        let mut quorum = self.all_nodes();
+        quorum.retain(|node| *node != leader.node_index);
+        let rotation = self.rng.below(quorum.len() as u64) as usize;
+        quorum.rotate_left(rotation);
+        if quorum.len() > self.profile.write_quorum && self.rng.one_in(2, 3) {
+            // The leader hears just a quorum, which includes a hung disk.
+            let hung_node = quorum.remove(0);
+            self.cluster.note(format_args!("the disk of {} hangs", node_id(hung_node)));
+            self.cluster.set_disk_hung(hung_node, true)?;
+            for &peer in &quorum[self.profile.write_quorum.saturating_sub(2)..] {
+                let links = [(leader.node_index, peer), (peer, leader.node_index)];
+                let directions = [0..1, 1..2, 0..2][self.rng.below(3) as usize].clone();
+                self.cut(FaultKind::Cut, links[directions].iter().copied());
+            }
+        } else {
+            self.cluster.note(format_args!("{} loses large messages", node_id(leader.node_index)));
+            for &peer in &quorum {
+                let network = self.cluster.network();
+                network.limit_message_size(leader.node_index, peer, SMALL_MESSAGE_BYTES);
+            }
+        }
+        // With shards, some of these keys should belong to one that this node leads.
+        for _ in 0..self.profile.log_count {
+            let write = self.new_write(2 * SMALL_MESSAGE_BYTES, &self.all_nodes());
+            self.call_once(leader, write)?;
+        }
+        self.pause()?;
+        Ok(quorum)
+    }
+
+    /// Ends the faults of [`hinder_leader`](Self::hinder_leader).
+    pub(super) fn end_hindrance(&mut self) -> Result<(), Violation> {
+        for node in self.all_nodes() {
+            self.cluster.set_disk_hung(node, false)?;
+            for peer in self.all_nodes() {
+                self.cluster.network().limit_message_size(node, peer, usize::MAX);
+            }
+        }
+        self.heal(&self.all_nodes())
     }
 
     /// Starts the node if it has to be asked.

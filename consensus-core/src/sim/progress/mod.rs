@@ -92,6 +92,9 @@ trait Cluster {
 
     fn crash(&mut self, node_index: usize);
 
+    /// While a disk hangs, none of its writes becomes durable.
+    fn set_disk_hung(&mut self, node_index: usize, is_hung: bool) -> Result<(), Violation>;
+
     /// Tells a running node that its connection to `peer` is lost.
     fn report_unreachable(&mut self, node_index: usize, peer: NodeId) -> Result<(), Violation>;
 

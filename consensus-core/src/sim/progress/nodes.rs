@@ -11,7 +11,7 @@ use crate::{
     driver::node::links::INITIAL_WAIT_MAX,
     node::{
         EventOf, LogEvent, MemoryStore, Node, NodeError, NodeOptions, NodeProtocol, Store,
-        StoreError,
+        StoreError, WriteStatus,
     },
     sim::{
         Chance, Outcome, Settings, TraceEvent, What, network::Network, run::configuration_failure,
@@ -71,13 +71,21 @@ where
     Ok(Outcome { events: cluster.message_count, trace, ..outcome })
 }
 
-/// A node's blocks, which survive the node, and the number of appends.
+#[derive(Default)]
+struct Disk {
+    blocks: MemoryStore,
+    append_count: u64,
+    last_block_number: u64,
+    is_hung: bool,
+}
+
+/// A node's disk, which survives the node.
 #[derive(Clone)]
-struct SharedStore(NodeId, Rc<RefCell<(MemoryStore, u64)>>);
+struct SharedStore(NodeId, Rc<RefCell<Disk>>);
 
 impl SharedStore {
     fn append_count(&self) -> u64 {
-        self.1.borrow().1
+        self.1.borrow().append_count
     }
 }
 
@@ -87,17 +95,28 @@ impl Store for SharedStore {
     }
 
     fn load(&mut self) -> Result<Vec<(u64, Bytes)>, StoreError> {
-        self.1.borrow_mut().0.load()
+        self.1.borrow_mut().blocks.load()
     }
 
     fn append(&mut self, block_number: u64, block: &[u8]) -> Result<(), StoreError> {
-        let (blocks, append_count) = &mut *self.1.borrow_mut();
-        *append_count += 1;
-        blocks.append(block_number, block)
+        let disk = &mut *self.1.borrow_mut();
+        disk.append_count += 1;
+        disk.last_block_number = block_number;
+        disk.blocks.append(block_number, block)
+    }
+
+    fn start_append(&mut self, block_number: u64, block: &[u8]) -> Result<WriteStatus, StoreError> {
+        self.append(block_number, block)?;
+        Ok(if self.1.borrow().is_hung { WriteStatus::Pending } else { WriteStatus::Durable })
+    }
+
+    fn poll_durable(&mut self) -> Result<u64, StoreError> {
+        let disk = self.1.borrow();
+        Ok(if disk.is_hung { 0 } else { disk.last_block_number })
     }
 
     fn release(&mut self, before: u64) -> Result<(), StoreError> {
-        self.1.borrow_mut().0.release(before)
+        self.1.borrow_mut().blocks.release(before)
     }
 }
 
@@ -199,6 +218,11 @@ impl<P: NodeProtocol<Request: Application<P>>> Cluster for Nodes<P> {
     fn crash(&mut self, node_index: usize) {
         self.note(format_args!("node {} crashes", node_id(node_index)));
         self.nodes[node_index] = None;
+    }
+
+    fn set_disk_hung(&mut self, node_index: usize, is_hung: bool) -> Result<(), Violation> {
+        self.stores[node_index].1.borrow_mut().is_hung = is_hung;
+        self.step(node_index)
     }
 
     fn report_unreachable(&mut self, node_index: usize, peer: NodeId) -> Result<(), Violation> {

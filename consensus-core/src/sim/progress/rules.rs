@@ -81,6 +81,7 @@ impl Runner<'_> {
             self.backlog_bytes = 0;
             self.in_phase("after a rest", &|runner| runner.check_quorum_serves(&all_nodes))?;
         }
+        self.in_phase("under a leader that cannot commit", &Self::check_leader_makes_way)?;
         match self.profile.contract {
             Contract::Register => self.in_phase("with a read quorum", &Self::check_read_quorum),
             Contract::ReplicatedLog => {
@@ -190,6 +191,17 @@ impl Runner<'_> {
 
     fn wait_until_served(&mut self) -> Result<(), Violation> {
         self.require_within(QUORUM_SERVES, self.wait_max(), &Self::find_unserved_client)
+    }
+
+    /// A response to a heartbeat does not show that a follower can store entries.
+    fn check_leader_makes_way(&mut self) -> Result<(), Violation> {
+        if !self.profile.elects_leader || self.profile.write_quorum == self.shape.members.count() {
+            return Ok(());
+        }
+        let quorum = self.hinder_leader()?;
+        self.check_quorum_serves(&quorum)?;
+        self.end_hindrance()?;
+        self.check_calls_end(&self.all_nodes())
     }
 
     /// With flexible quorums, a read may need fewer nodes than a write.

@@ -1,6 +1,9 @@
 //! The clock and the clients of a run under pressure.
 
-use super::{Cluster, Ending, Operation, Profile, Replica, Shape, node_id, node_index};
+use super::{
+    Cluster, Ending, Operation, Profile, Replica, Shape, faults::SMALL_MESSAGE_BYTES, node_id,
+    node_index,
+};
 use crate::{
     Time, Violation,
     sim::{Chance, Outcome, world::purpose},
@@ -60,7 +63,7 @@ impl<'a> Runner<'a> {
             outcome: Outcome::default(),
             last_number: 0,
             last_failure: None,
-            filler: vec![b'x'; shape.value_bytes].into(),
+            filler: vec![b'x'; shape.value_bytes.max(2 * SMALL_MESSAGE_BYTES)].into(),
         }
     }
 

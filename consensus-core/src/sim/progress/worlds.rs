@@ -198,6 +198,14 @@ impl Cluster for Worlds<'_, '_> {
         }
     }
 
+    fn set_disk_hung(&mut self, node_index: usize, is_hung: bool) -> Result<(), Violation> {
+        for world in &mut self.worlds {
+            world.nodes[node_index].disk.is_hung = is_hung;
+            world.resume_syncs(node_index);
+        }
+        Ok(())
+    }
+
     fn report_unreachable(&mut self, node_index: usize, peer: NodeId) -> Result<(), Violation> {
         let mut groups = 0..self.worlds.len();
         groups.try_for_each(|group| {

@@ -155,6 +155,10 @@ impl Environment {
     /// A full disk has space again: pending records are written.
     pub(crate) fn clear_disk_full(&mut self, node_index: usize) {
         self.nodes[node_index].disk.is_full = false;
+        self.resume_syncs(node_index);
+    }
+
+    pub(crate) fn resume_syncs(&mut self, node_index: usize) {
         if self.nodes[node_index].disk.is_dirty() && self.may_start_sync(node_index) {
             self.start_sync(node_index);
         }
