@@ -54,6 +54,27 @@ impl CheckedFile {
         replace_file(&*directory.files, &directory.dir, (self.name, &temp_name), &bytes)
     }
 
+    /// Overwrites the file in place, without a sync. The content survives a crash of the process. After
+    /// a power loss, the file may be older, damaged or missing.
+    pub(super) fn overwrite(
+        &self,
+        directory: &DataDirectory,
+        content: &impl Wire,
+    ) -> io::Result<()> {
+        let (path, bytes) = (directory.dir.join(self.name), encode_with_checksum(content));
+        let file = match directory.files.open(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => directory.files.create(&path)?,
+            result => result?,
+        };
+        if file.write_at(&bytes, 0)? < bytes.len() {
+            return Err(ErrorKind::WriteZero.into());
+        }
+        if file.length()? > bytes.len() as u64 {
+            file.set_len(bytes.len() as u64)?;
+        }
+        Ok(())
+    }
+
     /// Like [`write`](Self::write), but the caller syncs the directory.
     pub(super) fn stage(&self, directory: &DataDirectory, content: &impl Wire) -> io::Result<()> {
         let (path, bytes) = (directory.dir.join(self.name), encode_with_checksum(content));

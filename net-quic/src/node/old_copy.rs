@@ -14,7 +14,7 @@ use crate::{
     Endpoint,
     transport::lineage::{
         Lineage, Relation, Start,
-        witness::{Contacts, Partnerships, PeerDisk, Witness},
+        witness::{Contacts, Partnerships, PeerDisk, Positions, Witness, catch_up},
     },
 };
 use consensus_core::{
@@ -32,7 +32,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 const LINEAGE_FILE: CheckedFile = CheckedFile {
     name: "lineage",
@@ -41,14 +41,19 @@ const LINEAGE_FILE: CheckedFile = CheckedFile {
 /// Separate from [`LINEAGE_FILE`], which release 0.1.3 must be able to read after a rollback.
 const CONTACTS_FILE: CheckedFile =
     CheckedFile { name: "lineage-contacts", remedy: "The node replaces it" };
+/// The positions since [`LINEAGE_FILE`] was last written. It is never synced.
+const POSITIONS_FILE: CheckedFile =
+    CheckedFile { name: "lineage-positions", remedy: "The node replaces it" };
 /// Keeps the node from starting, and holds the evidence as text.
 const MARKER_FILE: &str = "old-copy";
 /// Created by an operator who has repaired the consequences of the lost records.
 const ACCEPTANCE_FILE: &str = "accept-old-copy";
 const MARKER_BYTES_MAX: u64 = 1 << 20;
 
-/// How often positions are stored while they change. Each time costs two syncs.
+/// How often positions become durable while they change. Each time costs two syncs.
 const STORE_INTERVAL: Duration = Duration::from_secs(5);
+/// The shortest time between two writes of [`POSITIONS_FILE`].
+const OVERWRITE_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum StoredRecord {
@@ -80,6 +85,32 @@ codec! {
         1 since 1 Control => Contacts { written_in, contacts },
         2 since 2 Control => WithPartnerships { written_in, contacts, partnerships },
     }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum PositionsRecord {
+    Positions { positions: Positions },
+}
+
+codec! {
+    PositionsRecord version 1 {
+        1 since 1 Control => Positions { positions },
+    }
+}
+
+/// The stored lineages, with the newest positions that have survived.
+fn read_lineages(files: &dyn FileSystem, dir: &Path) -> Result<Option<StoredRecord>, StartError> {
+    let mut record = LINEAGE_FILE.read(files, dir)?;
+    match (&mut record, POSITIONS_FILE.read(files, dir)) {
+        (
+            Some(StoredRecord::Lineages { peers, .. }),
+            Ok(Some(PositionsRecord::Positions { positions })),
+        ) => catch_up(peers, &positions),
+        // Not a warning, because a power loss or a full disk explains it.
+        (_, Err(error)) => tracing::info!("{}", crate::explain(&error)),
+        _ => {}
+    }
+    Ok(record)
 }
 
 /// The contacts and partnerships of the starts before `boot`. The contacts are empty if they may be
@@ -124,7 +155,7 @@ pub fn check_not_old_copy(dir: &Path) -> Result<(), StartError> {
 /// The lineages that the stopped `node` has stored in `dir`, including its own. Empty if the file is
 /// missing or damaged.
 pub(crate) fn stored_lineages(dir: &Path, node: NodeId) -> BTreeMap<PeerDisk, Lineage> {
-    match LINEAGE_FILE.read(&RealFileSystem, dir) {
+    match read_lineages(&RealFileSystem, dir) {
         Ok(Some(StoredRecord::Lineages { disk, own, peers })) => {
             peers.into_iter().chain([((node, disk), own)]).collect()
         }
@@ -183,6 +214,8 @@ pub(super) struct LineageStore {
     /// The file's content. Locked during each write, so that none outlasts the log.
     stored: Mutex<Option<StoredRecord>>,
     stored_contacts: Mutex<Option<ContactsRecord>>,
+    /// Locked during each write of the positions, which must not wait for the other files' syncs.
+    overwrite_lock: Mutex<()>,
 }
 
 impl LineageStore {
@@ -200,6 +233,7 @@ impl LineageStore {
             durable_lsns: Mutex::default(),
             stored: Mutex::default(),
             stored_contacts: Mutex::default(),
+            overwrite_lock: Mutex::default(),
         }))
     }
 
@@ -219,7 +253,7 @@ impl LineageStore {
             nonce: random_u64()?,
             position: log.groups().map(|(_, last_lsn)| last_lsn.0).sum(),
         };
-        let (mut own_lineage, peers) = match LINEAGE_FILE.read(files, dir)? {
+        let (mut own_lineage, peers) = match read_lineages(files, dir)? {
             Some(StoredRecord::Lineages { disk, own: previous_lineage, peers })
                 if disk == log.disk =>
             {
@@ -270,6 +304,7 @@ impl LineageStore {
     /// Keeps the files current until `endpoint` closes, and fails all replicas once a peer has
     /// shown that this node runs on a copy.
     pub(super) fn spawn_store_task(self: Arc<Self>, endpoint: &Endpoint) {
+        endpoint.spawn(Arc::clone(&self).keep_positions_current());
         endpoint.spawn(async move {
             let mut has_warned = false;
             loop {
@@ -297,6 +332,26 @@ impl LineageStore {
                 }
             }
         });
+    }
+
+    /// Lets the evidence against a copy survive a crash of this process, at the cost of no sync.
+    async fn keep_positions_current(self: Arc<Self>) {
+        loop {
+            self.witness.advanced.notified().await;
+            let store = Arc::clone(&self);
+            // The periodic write stores the same positions, and reports a failing disk.
+            let _ = platform::spawn_blocking(move || store.overwrite_positions()).await;
+            sleep(OVERWRITE_INTERVAL).await;
+        }
+    }
+
+    fn overwrite_positions(&self) -> io::Result<()> {
+        let _guard = lock(&self.overwrite_lock);
+        if !self.witness.is_log_open() {
+            return Ok(());
+        }
+        let record = PositionsRecord::Positions { positions: self.witness.positions() };
+        POSITIONS_FILE.overwrite(&self.directory, &record)
     }
 
     /// Writes what has changed, unless the directory may have another owner. Blocks on the disk.
@@ -371,7 +426,7 @@ impl<C> Drop for CountingCompletion<C> {
     fn drop(&mut self) {
         // After a failure the previous file remains, as after a crash.
         let _ = self.store.store();
-        let _no_write_in_flight = lock(&self.store.stored);
+        let _no_write_in_flight = (lock(&self.store.stored), lock(&self.store.overwrite_lock));
         self.store.witness.close_log();
     }
 }
@@ -391,6 +446,13 @@ mod tests {
         let (disk, peers) = (DiskId(7), vec![((NodeId(3), DiskId(8)), peer_lineage)]);
         let stored_record = LINEAGE_FILE.read(&RealFileSystem, &dir).unwrap();
         assert_eq!(stored_record, Some(StoredRecord::Lineages { disk, own: own_lineage, peers }));
+    }
+
+    #[test]
+    fn positions_of_version_1_raise_those_of_the_same_start() {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/node/testdata/version-1");
+        let lineages = stored_lineages(&dir, NodeId(1));
+        assert_eq!(lineages[&(NodeId(3), DiskId(8))].position, 9);
     }
 
     #[test]

@@ -534,6 +534,35 @@ fn the_partner_of_an_old_copy_does_not_merge_with_the_partner_of_its_original() 
     }
 }
 
+/// The same example, in which node 1 is killed soon after the copy.
+#[test]
+fn a_witness_that_is_killed_keeps_its_evidence() {
+    in_virtual_time(async {
+        let mut nodes = Nodes::new().await;
+        nodes.stop(3).await;
+        assert_eq!(nodes.add(1).await, 2);
+        sleep(CONNECT_TIME).await;
+        copy_directory(&nodes.dir.data(NodeId(2)), &nodes.drill_dir(2));
+        let read_lineage = || fs::read(nodes.dir.data(NodeId(1)).join("lineage")).unwrap();
+        let earlier_lineage = read_lineage();
+        assert_eq!(nodes.add(10).await, 12);
+        sleep(Duration::from_millis(100)).await;
+        assert!(
+            read_lineage() == earlier_lineage,
+            "the periodic write came too soon for this test"
+        );
+        // These are the files that a kill leaves.
+        copy_directory(&nodes.dir.data(NodeId(1)), &nodes.drill_dir(1));
+        nodes.stop_all().await;
+        nodes.start_all(&[2], true, NEWEST).await;
+        nodes.start_all(&[3], false, NEWEST).await;
+        assert_eq!(nodes.add(100).await, 102);
+        nodes.start_all(&[1], true, NEWEST).await;
+        let reason = nodes.running_nodes[&1].readiness().unwrap_err();
+        assert!(reason.contains("nodes 1 and 3 have different histories"), "{reason}");
+    });
+}
+
 #[test]
 #[ignore = "long tier: too slow without optimization"]
 fn deleting_the_contacts_overrides_a_conflict_of_histories() {

@@ -1,7 +1,8 @@
 //! Checks the rule in every short history of copying, starting, writing and connecting three nodes.
 //!
 //! Each node has two directories, and runs on at most one of them at a time. The checks use only
-//! what really happened: which records each directory holds, and who has seen them.
+//! what really happened: which records each directory holds, and who has seen them. Every process ends
+//! in a crash, which forgets what was not stored. The periodic write never comes in time.
 #![allow(clippy::disallowed_types, reason = "the set of visited states is never iterated")]
 
 use super::{
@@ -9,7 +10,7 @@ use super::{
     partners::{Partner, find_fork},
     standing::Standing,
     verdict::Verdict,
-    witness::{Contacts, Partnerships, PeerDisk, Witness},
+    witness::{Contacts, Partnerships, PeerDisk, Positions, Witness, catch_up},
 };
 use consensus_core::{Boot, DiskId, NodeId};
 use std::collections::HashSet;
@@ -22,8 +23,10 @@ const STEPS: usize = 4;
 enum Step {
     /// Copies the node's first directory to its second.
     Copy(usize),
-    /// Ends the node's process, and starts another on one of its directories.
+    /// Kills the node's process, and starts another on one of its directories.
     Start(usize, usize),
+    /// Loses the unsynced writes to the node's directory, and starts another process on it.
+    PowerLoss(usize),
     /// Writes a record, and announces it to the connected peers.
     Write(usize),
     Connect(usize, usize),
@@ -32,7 +35,10 @@ enum Step {
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Directory {
     lineage: Lineage,
+    /// In memory.
     peers: Vec<(PeerDisk, Lineage)>,
+    synced_peers: Vec<(PeerDisk, Lineage)>,
+    unsynced_positions: Positions,
     contacts: Contacts,
     partnerships: Partnerships,
     standing: Standing,
@@ -40,6 +46,10 @@ struct Directory {
     /// One bit for each record. The rule sees neither this field nor those below.
     records: u64,
     seen_records: [u64; 3],
+    /// The records that were seen at the last sync. Only these must be known after a power loss.
+    synced_seen_records: [u64; 3],
+    /// The peers that have written since they last connected.
+    has_advanced: [bool; 3],
     has_started_since_copy: bool,
     /// One bit for each directory of each peer that has connected to such a start.
     partners: [u8; 3],
@@ -63,6 +73,11 @@ impl Directory {
         witness.lock_standing().clone_from(&self.standing);
         witness
     }
+
+    fn sync(&mut self) {
+        self.synced_peers.clone_from(&self.peers);
+        self.synced_seen_records = self.seen_records;
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -80,11 +95,13 @@ type ForkRule = fn(&[Partner], &[Partner]) -> bool;
 struct Rules {
     must_stop: StopRule,
     must_separate: ForkRule,
+    keeps_positions: bool,
 }
 
 const RULES: Rules = Rules {
     must_stop: Witness::must_stop,
     must_separate: |ours, theirs| find_fork(ours, theirs).is_some(),
+    keeps_positions: true,
 };
 
 fn disk(node: usize) -> PeerDisk {
@@ -96,12 +113,16 @@ impl Cluster {
         let directory = Directory {
             lineage: Lineage::new(Start { boot: Boot(1), nonce: 0, position: 0 }),
             peers: Vec::new(),
+            synced_peers: Vec::new(),
+            unsynced_positions: Vec::new(),
             contacts: Vec::new(),
             partnerships: Vec::new(),
             standing: Standing::default(),
             is_marked: false,
             records: 0,
             seen_records: [0; 3],
+            synced_seen_records: [0; 3],
+            has_advanced: [false; 3],
             has_started_since_copy: false,
             partners: [0; 3],
             rejected_by: [false; 3],
@@ -131,6 +152,11 @@ impl Cluster {
             Step::Copy(node) => self.directories[node].len() == 1,
             Step::Start(node, index) => can_run(node, index),
             Step::Write(node) => runs(node),
+            // Otherwise it is the same as a start.
+            Step::PowerLoss(node) => {
+                let directory = &self.directories[node][self.active[node]];
+                runs(node) && directory.peers != directory.synced_peers
+            }
             Step::Connect(a, b) => runs(a) && runs(b) && !self.is_connected[a][b],
         }
     }
@@ -148,6 +174,11 @@ impl Cluster {
                 self.disconnect(node);
                 self.active[node] = index;
                 let directory = self.directory(node);
+                directory.peers.clone_from(&directory.synced_peers);
+                if rules.keeps_positions {
+                    catch_up(&mut directory.peers, &directory.unsynced_positions);
+                }
+                directory.sync();
                 directory.has_started_since_copy = true;
                 directory.standing = Standing::default();
                 directory.rejected_by = [false; 3];
@@ -158,6 +189,15 @@ impl Cluster {
                     position: directory.lineage.position,
                 });
             }
+            Step::PowerLoss(node) => {
+                let directory = self.directory(node);
+                directory.unsynced_positions.clear();
+                directory.seen_records = directory.synced_seen_records;
+                for peer in NODES {
+                    directory.joint_records[peer] &= directory.seen_records[peer];
+                }
+                self.apply(Step::Start(node, self.active[node]), rules)?;
+            }
             Step::Write(node) => {
                 let index = self.active[node] as u64;
                 self.record_joint_write(node);
@@ -167,6 +207,11 @@ impl Cluster {
                 for peer in NODES {
                     if self.is_connected[node][peer] {
                         self.admit(peer, node)?;
+                        let directory = self.directory(peer);
+                        directory.unsynced_positions = directory.witness().positions();
+                        if !std::mem::replace(&mut directory.has_advanced[node], true) {
+                            directory.sync();
+                        }
                     }
                 }
             }
@@ -246,8 +291,11 @@ impl Cluster {
             for (node, peer) in [(a, b), (b, a)] {
                 self.directory(node).has_written_with[peer] = false;
                 self.directory(node).has_written_alone_with[3 - a - b] = false;
+                self.directory(node).has_advanced[peer] = false;
+                self.admit(node, peer)?;
+                self.directory(node).sync();
             }
-            return self.admit(a, b).and_then(|()| self.admit(b, a));
+            return Ok(());
         }
         let third = 3 - a - b;
         for (node, peer, sent, received) in [(a, b, &from_a, &from_b), (b, a, &from_b, &from_a)] {
@@ -350,12 +398,13 @@ fn explore(rules: Rules) -> Result<usize, String> {
     }
     let steps = NODES.map(|node| {
         let connect = Step::Connect(node, (node + 1) % 3);
-        [Step::Copy(node), Step::Start(node, 0), Step::Start(node, 1), Step::Write(node), connect]
+        let starts = [Step::Start(node, 0), Step::Start(node, 1), Step::PowerLoss(node)];
+        [starts, [Step::Copy(node), Step::Write(node), connect]].concat()
     });
     let mut visited = HashSet::new();
     for _ in 0..std::env::var("LINEAGE_STEPS").map_or(STEPS, |count| count.parse().unwrap()) {
         for (cluster, history) in std::mem::take(&mut frontier) {
-            for step in steps.into_iter().flatten().filter(|step| cluster.is_enabled(*step)) {
+            for step in steps.iter().flatten().copied().filter(|step| cluster.is_enabled(*step)) {
                 let mut next = cluster.clone();
                 let history = [&history[..], &[step]].concat();
                 next.apply(step, rules).map_err(|violation| format!("{violation}: {history:?}"))?;
@@ -394,6 +443,16 @@ fn simpler_rules_fail() {
         let violation = explore(Rules { must_stop, ..RULES }).unwrap_err();
         assert!(violation.starts_with(expected), "{violation}");
     }
+}
+
+/// Release 0.1.5 stores positions only every five seconds.
+#[test]
+fn a_crash_must_not_lose_the_newest_positions() {
+    let violation = explore(Rules { keeps_positions: false, ..RULES }).unwrap_err();
+    assert!(
+        violation.starts_with("a witness admits a directory that lacks records"),
+        "{violation}"
+    );
 }
 
 #[test]

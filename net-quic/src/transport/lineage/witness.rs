@@ -1,7 +1,7 @@
 //! A node's own lineage, and the lineages that it has seen of its peers.
 
 use super::{
-    Lineage, Relation,
+    Lineage, Relation, Start,
     partners::{Partner, Partnership},
     standing::Standing,
 };
@@ -43,6 +43,20 @@ pub(crate) type Contacts = Vec<(PeerDisk, Boot)>;
 
 pub(crate) type Partnerships = Vec<(PeerDisk, Partnership)>;
 
+/// For each peer, its latest start and the highest position that this start has announced.
+pub(crate) type Positions = Vec<(PeerDisk, (Start, u64))>;
+
+/// Raises the stored lineages of `peers` to `positions`, which may be newer or older than these.
+pub(crate) fn catch_up(peers: &mut [(PeerDisk, Lineage)], positions: &Positions) {
+    for (disk, (start, position)) in positions {
+        for (peer_disk, lineage) in &mut *peers {
+            if peer_disk == disk && lineage.current_start == *start {
+                lineage.position = lineage.position.max(*position);
+            }
+        }
+    }
+}
+
 /// Shared by a node's log and its endpoint. The default belongs to an endpoint without a disk.
 #[derive(Debug, Default)]
 pub(crate) struct Witness {
@@ -58,6 +72,8 @@ pub(crate) struct Witness {
     evidence: OnceLock<String>,
     /// Notified when there is evidence, or the peers' lineages should be stored without delay.
     pub(crate) changed: Notify,
+    /// Notified when a peer's position has advanced.
+    pub(crate) advanced: Notify,
 }
 
 #[derive(Debug)]
@@ -173,6 +189,13 @@ impl Witness {
         peers.iter().map(|witnessed_peer| (witnessed_peer.disk, witnessed_peer.lineage())).collect()
     }
 
+    pub(crate) fn positions(&self) -> Positions {
+        let position = |peer: &WitnessedPeer| {
+            (peer.disk, (peer.lineage.current_start, peer.process.position.load(SeqCst)))
+        };
+        self.lock_peers().iter().map(position).collect()
+    }
+
     pub(crate) fn evidence(&self) -> Option<&str> {
         self.evidence.get().map(String::as_str)
     }
@@ -251,9 +274,12 @@ impl Witness {
     /// Records a position that `process` has announced.
     #[inline]
     pub(crate) fn record_position(&self, process: &PeerProcess, position: u64) {
-        let is_higher = process.position.fetch_max(position, Relaxed) < position;
-        if is_higher && !process.has_advanced.load(Relaxed) {
-            // A crash must not make this node forget that the peer's start has written at all.
+        if process.position.fetch_max(position, Relaxed) >= position {
+            return;
+        }
+        self.advanced.notify_one();
+        if !process.has_advanced.load(Relaxed) {
+            // A power loss must not make this node forget that the peer's start has written at all.
             process.has_advanced.store(true, Relaxed);
             self.changed.notify_one();
         }
