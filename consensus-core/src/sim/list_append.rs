@@ -19,12 +19,15 @@ use bytes::Bytes;
 
 const LIST_COUNT: u64 = 5;
 const ACCOUNT_COUNT: u64 = 5;
+const FLAG_COUNT: u64 = 3;
 
 /// The workload of [`Sharded`](crate::sharded::Sharded): transfers between accounts on all shards,
-/// list appends, and atomic reads of all keys.
+/// list appends, deletions, and atomic reads of all keys.
 ///
-/// Every transaction appends its number to a list, so a read reveals the order in which
-/// transactions took effect. The account `total` holds the sum of all deposits.
+/// Every transfer appends its number to a list, so a read reveals the order in which
+/// transfers took effect. The account `total` holds the sum of all deposits. Other transactions
+/// write or delete all *flags* together, so a read must find them equal. They append to no list, whose
+/// version would show a reader the change that a forgotten deletion hides.
 #[derive(Debug, Default)]
 pub struct ListAppend {
     last_transaction_number: u64,
@@ -34,6 +37,9 @@ pub struct ListAppend {
     /// The lists that each client last read, with their versions.
     last_read_lists: SortedMap<u32, Vec<(u64, Item)>>,
     audit_count: u64,
+    /// The share of the operations that concern only the flags. Each run draws its own.
+    flag_percent: Option<u64>,
+    flag_read_count: u64,
     violation: Option<Violation>,
 }
 
@@ -49,10 +55,14 @@ fn total_key() -> Bytes {
     Bytes::from_static(b"total")
 }
 
-/// All keys: the lists, the accounts and the total.
+fn flag_keys() -> impl Iterator<Item = Bytes> {
+    (0..FLAG_COUNT).map(|flag_id| format!("flag {flag_id}").into())
+}
+
+/// All keys: the lists, the accounts, the total and the flags.
 fn all_keys() -> Vec<Bytes> {
     let accounts = (0..ACCOUNT_COUNT).map(account_key);
-    (0..LIST_COUNT).map(list_key).chain(accounts).chain([total_key()]).collect()
+    (0..LIST_COUNT).map(list_key).chain(accounts).chain([total_key()]).chain(flag_keys()).collect()
 }
 
 fn decode_elements(value: Option<&Bytes>) -> Vec<u64> {
@@ -89,6 +99,34 @@ impl ListAppend {
         encode(&Operation::Read { keys })
     }
 
+    fn next_on_flags(&mut self, client: u32, now: Time, rng: &mut Chance) -> Bytes {
+        if rng.one_in(1, 2) {
+            return self.begin_read(client, now, flag_keys().collect());
+        }
+        let element = self.record_invocation(client, now, None).element;
+        let deletes = rng.one_in(2, 3);
+        let step = |key| {
+            if deletes {
+                Step::Delete { key }
+            } else {
+                Step::Put { key, value: element.to_string().into() }
+            }
+        };
+        encode(&Operation::Transact { steps: flag_keys().map(step).collect() })
+    }
+
+    fn check_flags(&mut self, keys: &[Bytes], items: &[Item]) {
+        let flags = keys.iter().zip(items).filter(|(key, _)| key.starts_with(b"flag"));
+        let values: Vec<_> = flags.map(|(_, item)| &item.value).collect();
+        self.flag_read_count += u64::from(!values.is_empty());
+        if values.iter().any(|value| *value != values[0]) {
+            self.violation.get_or_insert(Violation {
+                property: "atomic_deletions",
+                detail: format!("keys that are written and deleted together hold {values:?}"),
+            });
+        }
+    }
+
     /// Checks that a read of all keys is consistent: the accounts must sum to the total.
     fn audit(&mut self, items: &[Item]) {
         let balance_of = |item: &Item| parse_balance(item.value.as_ref());
@@ -109,6 +147,10 @@ impl ListAppend {
 
 impl Workload for ListAppend {
     fn next(&mut self, client: u32, now: Time, rng: &mut Chance) -> Bytes {
+        let draw_share = || [0, 0, 10, 100][rng.below(4) as usize];
+        if *self.flag_percent.get_or_insert_with(draw_share) > rng.below(100) {
+            return self.next_on_flags(client, now, rng);
+        }
         let percentile = rng.below(100);
         if percentile < 25 {
             return self.begin_read(client, now, all_keys());
@@ -184,6 +226,7 @@ impl Workload for ListAppend {
                 entry.read = read_lists.collect();
                 let last_read_lists = lists.into_iter().take(2).collect();
                 self.last_read_lists.insert(client, last_read_lists);
+                self.check_flags(&read_keys, &items);
                 if read_keys.len() > LIST_COUNT as usize {
                     self.audit(&items);
                 }
@@ -215,6 +258,7 @@ impl Workload for ListAppend {
         Ok(vec![
             ("strict_serializability", checked_count as u64),
             ("conserved_totals", self.audit_count),
+            ("atomic_deletions", self.flag_read_count),
         ])
     }
 }

@@ -12,6 +12,8 @@ mod resource;
 mod service;
 
 pub use resource::Store;
+#[cfg(all(feature = "faults", feature = "sim"))]
+pub use resource::deletions::with_forgotten_deletions;
 pub(super) use service::REPLY_OVERHEAD_BYTES;
 pub use service::{Limits, StoreService};
 

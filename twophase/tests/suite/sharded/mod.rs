@@ -276,6 +276,19 @@ mod planted {
         });
     }
 
+    #[test]
+    fn a_deletion_that_is_forgotten_too_early_is_found() {
+        use consensus_core::sharded::store::with_forgotten_deletions;
+        let violation = |seed| Some(run_seed(seed, &|_| {}).violation?.property);
+        let is_found = |seed: &u64| {
+            with_forgotten_deletions(|| violation(*seed)) == Some("atomic_deletions")
+                && violation(*seed).is_none()
+        };
+        let seed = (0..400).find(is_found);
+        println!("forgotten deletions: {seed:?}");
+        assert!(seed.is_some(), "the bug survived 400 seeds");
+    }
+
     /// The commit is sent before the first shard's log has it, so that shard's next leader aborts.
     #[test]
     fn a_lost_decision_is_found() {

@@ -25,6 +25,21 @@ pub(super) struct Deletions {
     generation: u64,
 }
 
+#[cfg(all(feature = "faults", feature = "sim"))]
+std::thread_local! {
+    static IS_BUG_PLANTED: core::cell::Cell<bool> = const { core::cell::Cell::new(false) };
+}
+
+/// Runs `simulation` with a planted bug: shards forget a deletion at once, in the same generation.
+#[cfg(all(feature = "faults", feature = "sim"))]
+#[doc(hidden)]
+pub fn with_forgotten_deletions<T>(simulation: impl FnOnce() -> T) -> T {
+    IS_BUG_PLANTED.set(true);
+    let result = simulation();
+    IS_BUG_PLANTED.set(false);
+    result
+}
+
 impl Deletions {
     /// Deletions are remembered for at least `period`.
     pub(super) const fn new(period: Duration) -> Self {
@@ -38,6 +53,10 @@ impl Deletions {
     }
 
     pub(super) fn record(&mut self, key: &[u8], version: Transaction) {
+        #[cfg(all(feature = "faults", feature = "sim"))]
+        if IS_BUG_PLANTED.get() {
+            return;
+        }
         self.newer.insert(hash(key), version);
     }
 
