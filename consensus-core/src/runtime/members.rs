@@ -202,6 +202,7 @@ pub trait Management: Sync {
             // Do not retry without a named target: a pending election may still move leadership,
             // and a retry could move it back.
             let mut retries_left = if to.is_some() { TRANSFER_ATTEMPTS_MAX - 1 } else { 0 };
+            let mut is_outcome_unknown = false;
             loop {
                 let started_at = Instant::now();
                 let reply = self.manage(Manage::Transfer(to), time_left());
@@ -209,9 +210,15 @@ pub trait Management: Sync {
                 // A leader accepts no commands during a transfer, so let it serve for as long
                 // before the next attempt. Skip an attempt that would not finish in time.
                 let attempt_duration = started_at.elapsed().max(RETRY_DELAY);
-                let has_failed = result == Err(ManageError::TransferFailed);
-                if !has_failed || retries_left == 0 || 3 * attempt_duration > time_left() {
-                    return result;
+                // After a lost response, the next attempt succeeds at once if the target leads.
+                let may_retry =
+                    matches!(result, Err(ManageError::TransferFailed | ManageError::Unknown));
+                is_outcome_unknown |= result == Err(ManageError::Unknown);
+                if !may_retry || retries_left == 0 || 3 * attempt_duration > time_left() {
+                    // The rejection of a later attempt says nothing about the earlier one.
+                    return result.map_err(|error| {
+                        if is_outcome_unknown { ManageError::Unknown } else { error }
+                    });
                 }
                 retries_left -= 1;
                 sleep(attempt_duration).await;

@@ -1,6 +1,6 @@
 //! Makes one membership change in several groups, resumably.
 
-use super::survey::{Membership, Survey, find_rejecting_shard};
+use super::survey::{Membership, Survey, find_rejecting_shard, is_listed_member};
 use crate::{Client, HostAddress};
 use consensus_core::{
     GroupId, Index, NodeId,
@@ -197,8 +197,13 @@ impl Change {
             return success(membership.index, false);
         }
         let (group_client, mut attempt_count) = (client.group(group), 0);
-        // A node that was never a member looks the same as one that was just removed.
-        let mut is_known_node = !matches!(self, Self::Remove(_));
+        // Afterwards, a node that was never a member looks the same as one that was just removed.
+        let mut is_known_node = match self {
+            Self::Remove(node) if client.nodes().all(|known_node| known_node != *node) => {
+                is_listed_member(&group_client, *node).await
+            }
+            _ => true,
+        };
         let attempt = |time_remaining| {
             attempt_count += 1;
             is_known_node |= client.nodes().any(|node| *self == Self::Remove(node));

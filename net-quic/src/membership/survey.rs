@@ -152,6 +152,19 @@ pub(super) async fn find_rejecting_shard(client: &Client) -> Option<Obstacle> {
     None
 }
 
+/// Whether `node` is a member of the client's group, according to the first node that reports the
+/// members. Unlike a [`Survey`], this does not wait for nodes that are down.
+pub(super) async fn is_listed_member(client: &Client, node: NodeId) -> bool {
+    let mut statuses: FuturesUnordered<_> =
+        client.nodes().map(|node| client.status(node, STATUS_TIMEOUT)).collect();
+    while let Some(status) = statuses.next().await {
+        if let Some(members) = status.as_ref().ok().and_then(NodeStatus::members) {
+            return members.all().any(|member| member.node == node.0);
+        }
+    }
+    false
+}
+
 /// A running node starts its next group within this time.
 const GROUP_START_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -6,6 +6,7 @@ use consensus_core::{
     fault::{Fault, Target},
     kv::{self, store::KeyValue},
     platform::NodeBug,
+    runtime::Management as _,
     service::Answer,
     storage::wal,
 };
@@ -16,8 +17,8 @@ use net_quic::{
     simulation::{Simulation, World},
 };
 use raft::Raft;
-use std::{cell::Cell, fs, path::PathBuf, time::Duration};
-use tokio::time::sleep;
+use std::{cell::Cell, fs, path::PathBuf, pin::pin, time::Duration};
+use tokio::time::{sleep, timeout};
 
 const NODE_1: NodeId = NodeId(1);
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -46,15 +47,43 @@ impl GrownCluster {
         let backup_file = cluster_path.join("backup");
         cluster.operator.backup(&backup_file, &Default::default()).await.unwrap();
         for (id, address) in joining_nodes {
-            let file = |extension| cluster_path.join(format!("node-{id}.{extension}"));
-            let identity = ClusterCa::load(&cluster_path).unwrap().issue(Role::Node(id));
-            identity.unwrap().save(&file("pem"), &file("key")).unwrap();
-            let disk = cluster.format(id);
-            cluster.install(id, true);
+            let disk = cluster.start_new_node(id);
             assert!(cluster.ensure(Change::AddVoter(member(id, disk, address))).await);
         }
         cluster.write().await;
         cluster
+    }
+
+    fn start_new_node(&self, id: NodeId) -> DiskId {
+        let cluster_path = self.world.root().join("cluster");
+        let file = |extension| cluster_path.join(format!("node-{id}.{extension}"));
+        let identity = ClusterCa::load(&cluster_path).unwrap().issue(Role::Node(id));
+        identity.unwrap().save(&file("pem"), &file("key")).unwrap();
+        let disk = self.format(id);
+        self.install(id, true);
+        disk
+    }
+
+    /// Runs `command` with a new client. `leader` passes the request on to its followers, and then falls
+    /// silent before these have stored it.
+    async fn with_first_response_lost<T>(
+        &self,
+        leader: NodeId,
+        command: impl AsyncFnOnce(Client) -> T,
+    ) -> T {
+        self.operator.transfer_leadership(Some(leader), TIMEOUT).await.unwrap();
+        sleep(Duration::from_secs(2)).await;
+        for follower in self.world.machines().into_iter().filter(|machine| *machine != leader) {
+            self.world.inject(&Fault::Slowdisk(Target::Node(follower), Duration::from_secs(5)));
+        }
+        let mut command = pin!(command(self.dir.operator().unwrap()));
+        let early_result = timeout(Duration::from_millis(50), &mut command).await;
+        assert!(early_result.is_err(), "the response was not lost");
+        self.world.heal();
+        self.world.inject(&Fault::Mute(Target::Node(leader)));
+        let result = command.await;
+        self.world.heal();
+        result
     }
 
     /// Only the first start receives the `joins` setting.
@@ -234,6 +263,35 @@ fn a_change_that_is_already_made_succeeds() {
         assert_eq!(result.unwrap_err().obstacle, Some(Obstacle::IdInUse(id)));
         assert!(cluster.ensure(Change::Remove(id)).await);
         assert!(!cluster.ensure(Change::Remove(id)).await);
+    });
+}
+
+#[test]
+fn a_command_whose_first_response_is_lost_recognizes_its_own_success() {
+    Simulation::new(1).check(async |world| {
+        let cluster = GrownCluster::start(world.clone(), None).await;
+        let id = NodeId(4);
+        let new_member = member(id, cluster.start_new_node(id), world.address(id));
+        let name = format!("node-4:{}", world.address(id).port());
+        for (leader, change) in [
+            (NODE_1, Change::Add(new_member)),
+            (NODE_1, Change::Promote(id)),
+            (NODE_1, Change::Move(id, name.parse().unwrap())),
+            // The client's configuration lists neither this leader, nor the node to remove.
+            (id, Change::Remove(id)),
+        ] {
+            let options = ChangeOptions::default();
+            let ensure = async |operator: Client| operator.ensure(&change, &options).await;
+            let outcome = cluster.with_first_response_lost(leader, ensure).await;
+            assert_eq!(outcome.map(|outcome| outcome.is_new), Ok(true), "{change:?}");
+        }
+        let transfer =
+            async |operator: Client| operator.transfer_leadership(Some(NodeId(2)), TIMEOUT).await;
+        assert_eq!(cluster.with_first_response_lost(NODE_1, transfer).await, Ok(NodeId(2)));
+        let write = async |operator: Client| {
+            operator.session(TIMEOUT).await?.call(kv::put(b"key", b"value")).await
+        };
+        cluster.with_first_response_lost(NODE_1, write).await.unwrap();
     });
 }
 

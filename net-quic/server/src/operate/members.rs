@@ -1,8 +1,8 @@
 //! `consensus-node members`: changes the membership or the leader of a running group.
 
 use super::{
-    every_group::{Change, answer, ensure, transfer_leadership},
-    membership::{request_status, request_statuses},
+    every_group::{Change, answer, describe_change_error, ensure, transfer_leadership},
+    membership::{request_first_status, request_status, request_statuses},
     newcomer, reach,
 };
 use crate::{
@@ -14,7 +14,10 @@ use crate::{
 };
 use consensus_core::{GroupId, Index, NodeId, runtime::ManageError};
 use net_quic::status::NodeStatus;
-use net_quic::{Client, membership::ChangeOptions};
+use net_quic::{
+    Client,
+    membership::{ChangeOptions, Membership},
+};
 use std::{convert::Infallible, time::Duration};
 
 /// Timeout for a change in one group, allowing for an election.
@@ -126,12 +129,37 @@ fn reject_service_managed_changes(flags: &MembersFlags) -> anyhow::Result<()> {
 /// of its steps waits behind the data.
 async fn remove(client: &Client, groups: &[GroupId], node: NodeId) -> anyhow::Result<Index> {
     let change = Change::Remove(node);
-    match change_groups(client, groups, &change, REMOVE_TIMEOUT).await {
-        Err(error) if answer(&error) == Some(ManageError::Unknown) => {
-            crate::output::eshowln!("the removal of node {node} is not confirmed yet; waiting");
-            change_groups(client, groups, &change, CHANGE_TIMEOUT - REMOVE_TIMEOUT).await
-        }
-        result => result,
+    let last_group_client = client.group(groups.last().copied().unwrap_or_default());
+    let status = request_first_status(&last_group_client).await;
+    let was_member = Membership::newest(&status)
+        .is_some_and(|membership| membership.members.contains_key(&node));
+    let mut result = change_groups(client, groups, &change, REMOVE_TIMEOUT).await;
+    if result.as_ref().err().and_then(answer) == Some(ManageError::Unknown) {
+        crate::output::eshowln!("the removal of node {node} is not confirmed yet; waiting");
+        let timeout = CHANGE_TIMEOUT - REMOVE_TIMEOUT;
+        result = if was_member {
+            // The first attempt may have removed the node, so it is no mistake if nothing changes.
+            confirm_change(client, groups, &change, timeout).await
+        } else {
+            change_groups(client, groups, &change, timeout).await
+        };
+    }
+    result
+}
+
+/// Like [`change_groups`], but succeeds if the groups already reflect the change.
+async fn confirm_change(
+    client: &Client,
+    groups: &[GroupId],
+    change: &Change,
+    timeout: Duration,
+) -> anyhow::Result<Index> {
+    let progress = group_progress_reporter("members", groups.len());
+    let mut options = ChangeOptions::default().with_groups(groups.iter().copied());
+    (options.timeout, options.progress) = (timeout, &progress);
+    match client.ensure(change, &options).await {
+        Ok(outcome) => Ok(outcome.index),
+        Err(error) => Err(describe_change_error(client, groups, error).await),
     }
 }
 
