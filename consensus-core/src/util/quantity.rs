@@ -155,6 +155,13 @@ impl QuantityKind {
         };
         let digits = number.replace('_', "");
         let (integer, fraction) = digits.split_once('.').unwrap_or((&digits, ""));
+        // Half of the world separates thousands with a point.
+        let is_digit_group = fraction.len() == 3 && !fraction.contains('.');
+        if *factor == 1 && is_digit_group && !self.truncates_fraction {
+            return Err(QuantityError(format!(
+                "`{number}` may be {integer}{fraction} or {integer}; write one of them"
+            )));
+        }
         let decimal_places = u32::try_from(fraction.len()).unwrap_or(u32::MAX);
         let value = format!("{integer}{fraction}").parse::<u128>().ok();
         let value = value
@@ -214,6 +221,8 @@ mod tests {
             (size("64k"), "64KB or 64KiB"),
             (count("1m"), "a million is 1M"),
             (count("10,000"), "10000 or 10.000"),
+            (count("2.000"), "2000 or 2"),
+            (size("4.096"), "4096 or 4"),
             (duration("0,5s"), "05 or 0.5"),
             (duration("soon"), "500ms"),
             (duration("3 parsecs"), "500ms"),
