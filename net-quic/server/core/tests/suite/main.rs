@@ -7,6 +7,7 @@ mod apply;
 mod failover;
 mod first_leader;
 mod founding;
+mod lost_quorum;
 mod members;
 mod nested_options;
 mod open_calls;
