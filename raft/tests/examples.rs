@@ -460,3 +460,61 @@ fn a_service_on_a_node_loses_nothing_when_its_processes_are_killed() {
     let error = service.ask(&["run", "1"]).unwrap_err();
     assert!(error.contains("data-1"), "{error}");
 }
+
+#[test]
+#[ignore = "long tier: waits for real timeouts"]
+fn a_service_on_a_node_is_imported_grown_and_recovered() {
+    let _cluster_guard = lock_cluster();
+    let temp_dir = TempDir::new().unwrap();
+    let path = |name: &str| temp_dir.path().join(name).to_str().unwrap().to_owned();
+    let program = example("raft", "tcp_service");
+    let service = Processes::new(program.clone(), path("old").into(), 4);
+    // The initial members know only their own three addresses.
+    let all_args = service.command(&[]);
+    let all_addresses = all_args.get_args().last().unwrap().to_str().unwrap();
+    let (initial_addresses, _) = all_addresses.rsplit_once(',').unwrap();
+    let initial_command = |dir: &str, args: &[&str]| {
+        let mut command = Command::new(&program);
+        command.args([&path(dir), initial_addresses]).args(args);
+        command
+    };
+    fs::write(path("data"), "a=1\r\nb=2=3\n").unwrap();
+    assert!(initial_command("old", &["import", &path("data")]).status().unwrap().success());
+    for node in NODES {
+        service.run_as(node, initial_command("old", &["run", &node.to_string()]));
+    }
+    let run_client = |args: &[&str]| run_client_until(&service, args, |_| true);
+    assert_eq!(run_client(&["get", "b"]), "2=3");
+
+    for _ in 0..2 {
+        assert_eq!(run_client(&["add", "4"]), "voters [1, 2, 3], learners [4]");
+    }
+    service.run(NodeId(4));
+    for _ in 0..2 {
+        run_client(&["promote", "4"]);
+        assert_eq!(run_client(&["remove", "3"]), "voters [1, 2, 4], learners []");
+    }
+    // Only nodes 2 and 4 get this write.
+    service.kill(NODES[2]);
+    service.kill(NODES[0]);
+    run_client(&["put", "c", "4"]);
+    service.kill(NODES[1]);
+    service.kill(NodeId(4));
+
+    let recovery = initial_command("new", &["recover", &path("old"), "1", "4"]).status();
+    assert!(recovery.unwrap().success());
+    service.run_as(NODES[2], initial_command("new", &["run", "3"]));
+    service.run_as(NODES[1], initial_command("new", &["run", "2"]));
+    for (key, value) in [("a", "1"), ("b", "2=3"), ("c", "4")] {
+        assert_eq!(run_client(&["get", key]), value);
+    }
+
+    // A node of the old cluster is kept out, and says so.
+    let mut old_node = initial_command("old", &["run", "1"]);
+    old_node.stderr(fs::File::create(path("log")).unwrap());
+    service.run_as(NODES[0], old_node);
+    block_retrying(Duration::from_secs(120), || {
+        let log = fs::read_to_string(path("log")).unwrap();
+        if log.contains("warning: a message from node") { Ok(()) } else { Err(log) }
+    });
+}
