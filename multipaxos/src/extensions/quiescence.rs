@@ -22,7 +22,7 @@ use crate::{
     node::{MultiPaxos, Role, Timer},
 };
 use consensus_core::{
-    Effects, NodeId,
+    Early, Effects, NodeId,
     contract::replicated_log::Request,
     rest::{self, CHECK},
 };
@@ -193,8 +193,14 @@ impl MultiPaxos {
             leader.quiescence.heartbeat(round, false);
         }
         for peer in self.heartbeats.peers() {
-            effects.send(peer, self.heartbeat_message(round));
+            self.send_wakeup(peer, self.heartbeat_message(round), effects);
         }
+    }
+
+    /// A heartbeat that wakes a follower overtakes the leader's writes. If the request's write hung
+    /// and held the heartbeat back, the followers would sleep on, and elect no other leader.
+    fn send_wakeup(&self, to: NodeId, heartbeat: Message, effects: &mut Effects<Self>) {
+        effects.send_early(to, heartbeat, Early::Authority(self.promise_record.lsn()));
     }
 
     /// Invalidates earlier acceptances, and makes a quiesced leader start a round.
@@ -202,7 +208,7 @@ impl MultiPaxos {
         if let Role::Leader(leader) = &mut self.role {
             leader.quiescence.interrupt();
             if leader.quiescence.end() {
-                self.begin_round(effects);
+                self.begin_round_with(Self::send_wakeup, effects);
             }
         }
     }

@@ -312,6 +312,14 @@ impl MultiPaxos {
 
     /// Sends heartbeats.
     pub(crate) fn begin_round(&mut self, effects: &mut Effects<Self>) {
+        self.begin_round_with(Self::send_liveness_message, effects);
+    }
+
+    pub(crate) fn begin_round_with(
+        &mut self,
+        send: fn(&Self, NodeId, Message, &mut Effects<Self>),
+        effects: &mut Effects<Self>,
+    ) {
         self.heartbeats.round += 1;
         let writes = &mut self.heartbeats.writes;
         writes.stalled_rounds =
@@ -329,7 +337,7 @@ impl MultiPaxos {
             }
             let unlisted_nodes = core::mem::take(&mut self.heartbeats.unlisted_nodes);
             for node in self.heartbeats.peers().chain(unlisted_nodes) {
-                self.send_liveness_message(node, heartbeat.clone(), effects);
+                send(self, node, heartbeat.clone(), effects);
             }
         }
         let interval = self.config.options.heartbeat;
