@@ -101,10 +101,13 @@ impl ListAppend {
 
     fn next_on_flags(&mut self, client: u32, now: Time, rng: &mut Chance) -> Bytes {
         if rng.one_in(1, 2) {
-            return self.begin_read(client, now, flag_keys().collect());
+            // The rounds of a read agree by mistake far more often on two shards than on three.
+            let mut keys: Vec<_> = flag_keys().collect();
+            keys.remove(rng.below(FLAG_COUNT) as usize);
+            return self.begin_read(client, now, keys);
         }
         let element = self.record_invocation(client, now, None).element;
-        let deletes = rng.one_in(2, 3);
+        let deletes = rng.one_in(1, 2);
         let step = |key| {
             if deletes {
                 Step::Delete { key }

@@ -153,7 +153,10 @@ fn a_cut_that_does_not_wait_for_transactions_is_found() {
     let violation = (0..30).find_map(|seed| run_seed(seed, &plant_bug).violation);
     let property = violation.map(|violation| violation.property);
     assert!(
-        matches!(property, Some("conserved_totals" | "strict_serializability")),
+        matches!(
+            property,
+            Some("conserved_totals" | "strict_serializability" | "atomic_deletions")
+        ),
         "{property:?}"
     );
 }

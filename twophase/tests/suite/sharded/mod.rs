@@ -17,6 +17,7 @@ mod single_machine;
 mod slow_link;
 mod snapshot_membership;
 mod survivor;
+mod watched_deletions;
 
 use cluster::{Cluster, MESSAGE_DELAY, add_operation, one_key_per_shard};
 use consensus_core::{
@@ -39,7 +40,7 @@ type Shards = Sharded<Raft, TwoPhase>;
 type ShardOptions = Options<Raft, TwoPhase>;
 
 fn run_seed(seed: u64, adjust_options: &dyn Fn(&mut ShardOptions)) -> sim::Outcome {
-    let workload = Box::new(ListAppend::default());
+    let workload = Box::new(watched_deletions::WatchedDeletions::default());
     run_with::<Shards>(seed, &Settings::default(), adjust_options, Some(workload))
 }
 
@@ -278,15 +279,9 @@ mod planted {
 
     #[test]
     fn a_deletion_that_is_forgotten_too_early_is_found() {
-        use consensus_core::sharded::store::with_forgotten_deletions;
-        let violation = |seed| Some(run_seed(seed, &|_| {}).violation?.property);
-        let is_found = |seed: &u64| {
-            with_forgotten_deletions(|| violation(*seed)) == Some("atomic_deletions")
-                && violation(*seed).is_none()
-        };
-        let seed = (0..400).find(is_found);
-        println!("forgotten deletions: {seed:?}");
-        assert!(seed.is_some(), "the bug survived 400 seeds");
+        consensus_core::sharded::store::with_forgotten_deletions(|| {
+            assert_bug_found("forgotten deletion", &|_| {});
+        });
     }
 
     /// The commit is sent before the first shard's log has it, so that shard's next leader aborts.
