@@ -14,6 +14,23 @@ use std::{fs, net::ToSocketAddrs as _, ops::Range, path::Path, time::Duration};
 /// Far longer than a sync, and far shorter than a client's timeout.
 pub const COMMIT_DELAY_MAX: Duration = Duration::from_millis(100);
 
+/// Reports numbers such as `2.000`, whose point may separate thousands. Only the file's `text` still
+/// has their zeros.
+fn ambiguous_numbers(text: &str) -> Vec<String> {
+    let Ok(document) = text.parse::<toml_edit::DocumentMut>() else {
+        return Vec::new();
+    };
+    let describe = |(key, item): (&str, &toml_edit::Item)| {
+        let toml_edit::Value::Float(number) = item.as_value()? else {
+            return None;
+        };
+        let written_number = number.display_repr();
+        let error = quantity::count(&written_number).err()?;
+        written_number.ends_with(".000").then(|| format!("{key}: {error}"))
+    };
+    document.iter().filter_map(describe).collect()
+}
+
 impl Config {
     /// Reads a configuration file, and resolves its paths relative to the file.
     ///
@@ -44,6 +61,7 @@ impl Config {
         })?;
         let mut problems = config.problems();
         problems.extend(config.loopback_listen_problem(&text));
+        problems.extend(ambiguous_numbers(&text));
         let directory = file.parent().unwrap_or(Path::new(""));
         problems.extend(config.path_problems(directory));
         for path in [

@@ -120,6 +120,18 @@ fn values_take_the_units_of_flags() {
 }
 
 #[test]
+fn a_point_that_may_separate_thousands_is_rejected() {
+    let read_clients = |value| read_config("point", &format!("clients = {value}{VALID_CONFIG}"));
+    for value in ["2.000", "\"2.000\""] {
+        let error = read_clients(value).expect_err(value).to_string();
+        assert!(error.contains("`2.000` may be 2000 or 2"), "{error}");
+    }
+    for (value, expected_count) in [("2.0", 2), ("5e2", 500)] {
+        assert_eq!(read_clients(value).expect(value).clients, Some(expected_count));
+    }
+}
+
+#[test]
 fn an_error_in_a_quantity_shows_a_valid_example() {
     for (line, advice) in [
         ("snapshot_bytes = 64MiB", "write snapshot_bytes = \"64MiB\""),

@@ -86,10 +86,6 @@ pub(super) fn options<'de, D: Deserializer<'de>>(
 fn deserialize_as_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     Ok(match toml::Value::deserialize(deserializer)? {
         toml::Value::String(text) => text,
-        // TOML has dropped the zeros of `2.000`, in which the point may separate thousands.
-        toml::Value::Float(number) if number < 1_000.0 && number.fract() == 0.0 => {
-            format!("{number:.3}")
-        }
         other => other.to_string(),
     })
 }
