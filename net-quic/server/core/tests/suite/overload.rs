@@ -214,8 +214,15 @@ async fn overload(
         normal_latency = normal_latency.max(load.latency(&mut quiet_session).await);
     }
 
+    let idle_changes = changes.get();
     let few_callers = load.start(&clients, FEW_CALLERS);
     sleep(2 * timeout).await;
+    // Exception: the first load may cause an election before the timeouts have adapted to it. The
+    // quiet client's search for the new leader is no trace of the overload that follows.
+    if changes.get() > idle_changes {
+        println!("the first load has caused an election");
+        load.latency(&mut quiet_session).await;
+    }
     let earlier_changes = changes.get();
     let capacity = load.rate().await;
     // As many callers as writes per timeout just keep up.
