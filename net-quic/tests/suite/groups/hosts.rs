@@ -15,6 +15,7 @@ use std::{
     collections::BTreeMap, iter, net::SocketAddr, ops::RangeInclusive, path::PathBuf, sync::mpsc,
     time::Duration,
 };
+use tokio::task::block_in_place;
 
 pub const INITIAL_MEMBERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
@@ -31,7 +32,10 @@ impl StateMachine for Sum {
         match command {
             b"panic" => panic!("as the test wants it"),
             b"hang" => {
-                let recv_result = self.release_rx.take().map(|release_rx| release_rx.recv());
+                // A blocked worker would keep the tasks that have yielded on it, and in a test those
+                // may belong to other nodes.
+                let block = |release_rx: mpsc::Receiver<()>| block_in_place(|| release_rx.recv());
+                let recv_result = self.release_rx.take().map(block);
                 assert_ne!(recv_result, Some(Ok(())), "nothing is sent");
             }
             b"lag" => std::thread::sleep(Duration::from_millis(50)),
