@@ -492,7 +492,7 @@ fn a_service_on_a_node_is_imported_grown_and_recovered() {
     service.run(NodeId(4));
     for _ in 0..2 {
         run_client(&["promote", "4"]);
-        assert_eq!(run_client(&["remove", "3"]), "voters [1, 2, 4], learners []");
+        assert!(run_client(&["remove", "3"]).starts_with("voters [1, 2, 4], learners []"));
     }
     // Only nodes 2 and 4 get this write.
     service.kill(NODES[2]);

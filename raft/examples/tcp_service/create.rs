@@ -38,11 +38,22 @@ pub(crate) fn recover(
     survivors: &[&str],
 ) -> Result<String, Error> {
     let mut states = Vec::new();
+    let mut first_cluster = None;
     let mut tails = Vec::new();
     for id in survivors {
         let id = parse_id(id)?;
-        let store = WalStore::open(store_dir(old_dir, id))?;
-        let mut node = Node::open(id, store, Options::default())?;
+        let path = store_dir(old_dir, id);
+        if !path.exists() {
+            return Err(
+                format!("{} does not exist: name only the survivors", path.display()).into()
+            );
+        }
+        let mut node = Node::open(id, WalStore::open(path)?, Options::default())?;
+        if *first_cluster.get_or_insert(node.cluster()) != node.cluster() {
+            return Err(
+                format!("node {id} belongs to another cluster than the first survivor").into()
+            );
+        }
         node.step(Duration::ZERO, |_, _| {})?;
         let mut state = State::new();
         let mut applied = Index(1);
@@ -81,6 +92,11 @@ fn create_stores(
     initial_state: Option<(Index, &State)>,
 ) -> Result<(), Error> {
     let members = Vec::from_iter(addresses.keys().copied());
+    if let Some(path) = members.iter().map(|id| store_dir(dir, *id)).find(|path| path.exists()) {
+        return Err(
+            format!("{} exists: a new cluster needs a new directory", path.display()).into()
+        );
+    }
     let mut options = NodeOptions::from(Options::default());
     for id in members.iter().copied() {
         let store = WalStore::create(store_dir(dir, id))?;

@@ -67,8 +67,11 @@ async fn dispatch(args: &[&str]) -> Result<(), Error> {
     let [dir, addresses, command @ ..] = args else {
         return Err(USAGE.into());
     };
-    let addresses =
-        (1..).zip(addresses.split(',')).map(|(id, text)| Ok((NodeId(id), text.parse()?)));
+    let addresses = (1..).zip(addresses.split(',')).map(|(id, text)| {
+        let address =
+            text.parse().map_err(|_| format!("`{text}` is not an IP address and a port"))?;
+        Ok((NodeId(id), address))
+    });
     let addresses = addresses.collect::<Result<Addresses, Error>>()?;
     let output = match command {
         // Separate from `run`, so that a node that has lost its directory cannot vote again.

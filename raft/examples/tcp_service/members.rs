@@ -18,7 +18,7 @@ pub(crate) async fn add(dir: &str, addresses: &Addresses, id: NodeId) -> Result<
     let (cluster, voters) = description.split_once(' ').ok_or("the response is malformed")?;
     let voters = voters.split(' ').map(parse_id).collect::<Result<Vec<_>, _>>()?;
     if voters.contains(&id) {
-        return Err(format!("node {id} is a voter; a new node needs a new ID").into());
+        return Err(format!("node {id} is a voter; give the new node an unused ID").into());
     }
     let mut options = NodeOptions::from(Options::default());
     options.cluster = cluster.parse().ok().map(ClusterId);
@@ -28,7 +28,9 @@ pub(crate) async fn add(dir: &str, addresses: &Addresses, id: NodeId) -> Result<
     let node = match Node::try_open(id, store, options.clone()) {
         Ok(node) if node.committed_members().is_none() => node,
         Ok(_) => {
-            return Err(format!("node {id} has been a member; a new node needs a new ID").into());
+            return Err(
+                format!("node {id} has been a member; give the new node an unused ID").into()
+            );
         }
         Err(failure) if matches!(failure.error, NodeError::BlankStore) => {
             Node::join(id, &voters, failure.store, options)?
@@ -62,10 +64,17 @@ pub(crate) fn on_request(
             let is_made = members.find(member.node) == Some(&member);
             (MemberChange::AddLearner(member), is_made)
         }
-        ["promote", id] => (MemberChange::Promote(parse_id(id)?), voters.contains(&parse_id(id)?)),
-        ["remove", id] => {
-            (MemberChange::Remove(parse_id(id)?), members.find(parse_id(id)?).is_none())
+        ["promote", id] if members.find(parse_id(id)?).is_none() => {
+            return Err(format!("node {id} is not a member: `add` it first").into());
         }
+        ["remove", id] if members.find(parse_id(id)?).is_none() => {
+            return Ok(Some(format!("{}; node {id} is not a member", describe(node))));
+        }
+        ["remove", id] if voters == [parse_id(id)?] => {
+            return Err(format!("node {id} is the only voter").into());
+        }
+        ["promote", id] => (MemberChange::Promote(parse_id(id)?), voters.contains(&parse_id(id)?)),
+        ["remove", id] => (MemberChange::Remove(parse_id(id)?), false),
         _ => return Err("the request is malformed".into()),
     };
     if is_made {

@@ -135,7 +135,9 @@ pub(crate) async fn serve(id: NodeId, store: WalStore, addresses: &Addresses) ->
 
 fn describe_rejection(reason: &Reason) -> String {
     match reason {
-        Reason::Impossible => "error the request is too large, or does not fit the members".into(),
+        Reason::Impossible => {
+            "error the command is too large, or another member has that ID".into()
+        }
         Reason::TooFarBehind { node } => format!("retry node {node} has not caught up: start it"),
         _ => "retry ".into(),
     }
