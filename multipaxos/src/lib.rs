@@ -124,7 +124,7 @@
 //! | sending `Prepare` | nothing | the ballot contains the boot number, which is durable before the node starts |
 //! | reporting in `Alive` that a new configuration is in effect | the reported chosen index | a removed disk may be replaced on the strength of that report |
 //! | executing a chosen entry | only a record that replaced another value | it is durable on a quorum, but a state on disk must not contradict the local log |
-//! | sending `Heartbeat`, `Alive` | all earlier forced records; for six rounds of a large write, only a promise or a membership change; for the heartbeat that wakes a quiesced group, only the promise | a node whose disk hangs goes silent and loses leadership |
+//! | sending `Heartbeat`, `Alive` | all earlier forced records; for six rounds of a large write, only a promise or a membership change; for the heartbeat with which a leader that steps down wakes its followers, only the promise | a node whose disk hangs goes silent and loses leadership |
 //!
 //! # Guarantees and limits
 //!

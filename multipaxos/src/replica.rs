@@ -172,7 +172,9 @@ impl MultiPaxos {
             // Heartbeats can overtake accepts, so these slots may still be in flight.
             if entries_arrived {
                 backoff.answered();
-            } else if backoff.is_due() {
+            } else if !self.heartbeats.is_connecting_to(self.leader_ballot.node) && backoff.is_due()
+            {
+                // A restarted node may reach a follower first, which would send it a snapshot.
                 self.remind_leader_or_fetch(peer_ahead, peer_chosen, effects);
             }
         }

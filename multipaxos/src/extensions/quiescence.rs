@@ -193,14 +193,20 @@ impl MultiPaxos {
             leader.quiescence.heartbeat(round, false);
         }
         for peer in self.heartbeats.peers() {
-            self.send_wakeup(peer, self.heartbeat_message(round), effects);
+            effects.send(peer, self.heartbeat_message(round));
         }
     }
 
-    /// A heartbeat that wakes a follower overtakes the leader's writes. If the request's write hung
-    /// and held the heartbeat back, the followers would sleep on, and elect no other leader.
-    fn send_wakeup(&self, to: NodeId, heartbeat: Message, effects: &mut Effects<Self>) {
-        effects.send_early(to, heartbeat, Early::Authority(self.promise_record.lsn()));
+    /// Called before a leader steps down. If its disk has hung at the first write after a rest, its
+    /// heartbeats still wait for that write. The followers would sleep on, and elect no other leader.
+    pub(crate) fn wake_followers_past_disk(&self, effects: &mut Effects<Self>) {
+        if self.quiesce_after_rounds.is_none() || effects.last() <= effects.durable() {
+            return;
+        }
+        for peer in self.heartbeats.peers() {
+            let heartbeat = self.heartbeat_message(self.heartbeats.round);
+            effects.send_early(peer, heartbeat, Early::Authority(self.promise_record.lsn()));
+        }
     }
 
     /// Invalidates earlier acceptances, and makes a quiesced leader start a round.
@@ -208,7 +214,7 @@ impl MultiPaxos {
         if let Role::Leader(leader) = &mut self.role {
             leader.quiescence.interrupt();
             if leader.quiescence.end() {
-                self.begin_round_with(Self::send_wakeup, effects);
+                self.begin_round(effects);
             }
         }
     }

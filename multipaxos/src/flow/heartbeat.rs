@@ -34,6 +34,9 @@ use consensus_core::{
 /// response may take a whole round to arrive.
 pub(crate) const UNREACHABLE_AFTER_ROUNDS: u64 = 2;
 
+/// Rounds after a start in which a peer may be silent only because it is not connected yet.
+const CONNECT_ROUNDS: u64 = 20;
+
 /// Rounds without a report from the disk after which a large write counts as hung.
 const LARGE_WRITE_ROUNDS: u8 = 6;
 /// A write is large if it has at least this fraction of `append_bytes_max`: 64 KiB by default.
@@ -197,6 +200,12 @@ impl HeartbeatState {
         status.map_or(Index::ZERO, |status| status.chosen_index)
     }
 
+    /// Whether this node has just started, and `peer` has not responded yet.
+    pub(crate) fn is_connecting_to(&self, peer: NodeId) -> bool {
+        self.round <= CONNECT_ROUNDS
+            && self.peers.iter().any(|status| status.peer == peer && status.answered_round == 0)
+    }
+
     /// Whether `peer` has ever reported a promise of at least `ballot` and a chosen index of at
     /// least `index`.
     pub(crate) fn has_reported(&self, peer: NodeId, ballot: Ballot, index: Index) -> bool {
@@ -312,14 +321,6 @@ impl MultiPaxos {
 
     /// Sends heartbeats.
     pub(crate) fn begin_round(&mut self, effects: &mut Effects<Self>) {
-        self.begin_round_with(Self::send_liveness_message, effects);
-    }
-
-    pub(crate) fn begin_round_with(
-        &mut self,
-        send: fn(&Self, NodeId, Message, &mut Effects<Self>),
-        effects: &mut Effects<Self>,
-    ) {
         self.heartbeats.round += 1;
         let writes = &mut self.heartbeats.writes;
         writes.stalled_rounds =
@@ -337,7 +338,7 @@ impl MultiPaxos {
             }
             let unlisted_nodes = core::mem::take(&mut self.heartbeats.unlisted_nodes);
             for node in self.heartbeats.peers().chain(unlisted_nodes) {
-                send(self, node, heartbeat.clone(), effects);
+                self.send_liveness_message(node, heartbeat.clone(), effects);
             }
         }
         let interval = self.config.options.heartbeat;
@@ -535,6 +536,7 @@ impl MultiPaxos {
         let is_preempted =
             self.heartbeats.responsive_peers().any(|status| status.promised > self.promised);
         if is_preempted || !self.heartbeats.quorum_connected {
+            self.wake_followers_past_disk(effects);
             return self.become_follower(effects);
         }
         if self.blocks_other_leaders() {
