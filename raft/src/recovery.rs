@@ -83,7 +83,7 @@ impl Recovery {
                 self.commit = self.commit.max(manifest.index);
                 if self.log.epoch(manifest.index) == Some(manifest.epoch) {
                     self.log.compact(manifest.index);
-                } else if manifest.index > self.log.base() {
+                } else if manifest.index > self.log.base() || self.is_superseded_by(&manifest) {
                     self.log.reset(manifest.index, manifest.epoch);
                     // Memberships in the discarded entries no longer count.
                     self.members.truncate(Index::ZERO);
@@ -95,6 +95,12 @@ impl Recovery {
             }
         }
         Ok(())
+    }
+
+    /// Whether the entries after a gap are a deposed leader's, which a snapshot with a lower index has
+    /// discarded. Terms never decrease along a log, so they cannot follow a snapshot of a later term.
+    fn is_superseded_by(&self, manifest: &Manifest) -> bool {
+        self.awaits_snapshot && self.log.epoch(self.log.base()) < Some(manifest.epoch)
     }
 
     /// Restarts the log after a gap. A gap arises when the entries covered by a snapshot were
@@ -168,5 +174,41 @@ impl Recovery {
             late_restore: None,
             stall: IgnoredInEq(crate::flow::stall::Stall::at(Index::ZERO)),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::vec::Vec;
+    use consensus_core::{
+        Algorithm as _, Epoch, Members, NodeId, Protocol, contract::replicated_log::SnapshotId,
+        log::Place,
+    };
+
+    /// A deposed leader's log reached entry 20. It then received a snapshot that ends at entry 10, and
+    /// the records before entry 20 were released.
+    #[test]
+    fn a_snapshot_replaces_the_released_log_of_a_deposed_leader() {
+        let members = Members::new([1, 2, 3].map(NodeId)).expect("three nodes");
+        let config = Raft::config(&Default::default(), &members, NodeId(1)).expect("the defaults");
+        let epoch = Epoch::of_term(1);
+        let place = Place { first: Index(20), epoch, previous: epoch, ..Place::default() };
+        let manifest = Box::new(Manifest {
+            id: SnapshotId(1),
+            index: Index(10),
+            epoch: Epoch::of_term(2),
+            members: config.members.clone(),
+            coming: Vec::new(),
+            size: 0,
+        });
+        let records = [
+            Record::Append { run: Run::single(place, b"stale") },
+            Record::HardState { term: 2, vote: None },
+            Record::Snapshot { manifest },
+        ];
+        let node = <Raft as Protocol>::recover(config, Boot(2), (30..).map(Lsn).zip(records));
+        let status = node.expect("the snapshot covers the log").status();
+        assert_eq!((status.base, status.last), (Index(10), Index(10)));
     }
 }
