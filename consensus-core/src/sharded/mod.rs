@@ -52,7 +52,8 @@
 //!    written too often for this, a transaction locks them all, and the read returns the values
 //!    that it saw. If a key has no version, two further rounds also show that no shard has forgotten
 //!    a deletion in between.
-//! 4. A leader serves a read only after its group has confirmed that it still leads.
+//! 4. A leader serves a read only after its group has confirmed that it still leads. A read's result
+//!    also serves the calls for the same keys that were waiting when it started.
 //!
 //! # Reading everything
 //!

@@ -12,6 +12,7 @@
 //! the transaction may have committed or may still commit, and the client gets [`Answer::Unknown`].
 
 mod resend;
+mod shared_reads;
 
 use super::{
     Item, Limits, Operation, Outcome, Step,
@@ -93,6 +94,8 @@ struct Round {
 
 #[derive(Debug, Default)]
 struct Read {
+    /// The encoded call. Reads with equal bodies [share their result](shared_reads).
+    body: Bytes,
     keys: Vec<Bytes>,
     /// The result of the previous complete round, unless a key was locked.
     previous_round: Option<Round>,
@@ -140,13 +143,17 @@ pub(super) struct Gateway {
     call_numbers: BTreeMap<CallId, u64>,
     deadlines: BTreeSet<(Time, u64)>,
     probes: SortedMap<NodeId, resend::Probes>,
+    /// By the body of their calls.
+    readers: BTreeMap<Bytes, shared_reads::Readers>,
+    /// How long the latest read ran.
+    read_latency: Duration,
     /// Each call without a session occupies a slot, and a shard remembers the last call of each
     /// slot. `slot_count` is the number of slots created so far, and `free_slots` lists the unused ones.
     slot_count: u64,
     free_slots: Vec<Sequence>,
     /// The number of attempts that were retried after a conflict.
     pub(super) conflict_count: u64,
-    /// The pending calls that have had their first conflict since the driver last asked.
+    /// The pending calls that have met a lock, or begun to wait for another read, since the driver last asked.
     pub(super) blocked_calls: BTreeSet<CallId>,
     pub(super) reads_once: bool,
 }
@@ -201,6 +208,8 @@ impl Gateway {
             call_numbers: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             probes: SortedMap::new(),
+            readers: BTreeMap::new(),
+            read_latency: Duration::ZERO,
             slot_count: 0,
             free_slots: Vec::new(),
             conflict_count: 0,
@@ -238,9 +247,9 @@ impl Gateway {
 
     /// Decodes a call. Returns `None` if it is malformed.
     fn decode_task(&mut self, call: Call) -> Option<Task> {
-        let steps = match Operation::decode(call.body).ok()? {
+        let steps = match Operation::decode(call.body.clone()).ok()? {
             Operation::Read { keys } => {
-                return Some(Task::Read(Read { keys, ..Read::default() }));
+                return Some(Task::Read(Read { body: call.body, keys, ..Read::default() }));
             }
             Operation::Scan { cut, shard, after, bytes } => {
                 let is_valid_shard = (1..=self.shard_count).contains(&shard.0);
@@ -314,6 +323,9 @@ impl Gateway {
             for request_id in call.outstanding_requests.keys() {
                 self.call_numbers_by_request.remove(request_id);
             }
+            if let Task::Read(read) = &call.task {
+                self.remove_reader(&read.body, call_number);
+            }
         }
     }
 
@@ -365,7 +377,7 @@ impl Gateway {
     /// Starts a new attempt.
     fn start_attempt(&mut self, now: Time, call_number: u64, out: &mut GatewayOutput<'_>) {
         self.end_attempt(call_number);
-        if !self.hold_if_silent(now, call_number, out) {
+        if !self.hold_if_silent(now, call_number, out) && !self.hold_if_shared(now, call_number) {
             self.send_requests(now, call_number, out);
         }
     }
@@ -621,8 +633,8 @@ impl Gateway {
             || matches!(read.mode, ReadMode::FetchLockedValues(_))
             || read.previous_round.as_ref() == Some(&round);
         if !is_locked && is_consistent {
-            let items = round.items;
-            return self.respond_with_outcome(call_number, &Outcome::Values { items }, out);
+            let result = encode(&Outcome::Values { items: round.items });
+            return self.respond_to_readers(now, call_number, &result, out);
         }
         if *conflict_count >= READ_CONFLICTS_MAX {
             read.mode = ReadMode::LockKeys;
@@ -647,9 +659,7 @@ impl Gateway {
         self.end_attempt(call_number);
         if let Some(call) = self.pending_calls.get_mut(&call_number) {
             let delay = CONFLICT_DELAY * (1 << call.conflict_count.min(6));
-            if call.conflict_count == 0 {
-                self.blocked_calls.insert(call.id);
-            }
+            self.blocked_calls.insert(call.id);
             call.conflict_count += 1;
             self.conflict_count += 1;
             let jitter = (call_number.wrapping_mul(GOLDEN_RATIO) >> 56) as u32;

@@ -341,3 +341,38 @@ fn a_transaction_resent_to_a_new_host_is_never_reported_as_rejected() {
     }
     assert_eq!(responses, [(CallId(1), Answer::Unknown)]);
 }
+
+#[test]
+fn readers_of_one_key_share_few_requests_and_get_no_earlier_value() {
+    let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
+    let (mut requests, mut responses) = (Vec::new(), Vec::new());
+    let mut out = GatewayOutput { requests: &mut requests, responses: &mut responses };
+    let read = |gateway: &mut Gateway, id, out: &mut GatewayOutput<'_>| {
+        let body = encode(&Operation::Read { keys: vec!["key".into()] });
+        gateway.call(Time::ZERO, Call { id: CallId(id), body, ..read_call() }, out);
+    };
+    let answer = |gateway: &mut Gateway, request_id, out: &mut GatewayOutput<'_>| {
+        let reply = Reply::Found { items: vec![Item::default()], locked: false };
+        gateway.on_reply(Time::ZERO, request_id, Some(encode(&reply)), out);
+        gateway.wake(Time::ZERO, out);
+        let mut ids: Vec<u64> = out.responses.drain(..).map(|(id, _)| id.0).collect();
+        ids.sort_unstable();
+        ids
+    };
+    (0..100).for_each(|id| read(&mut gateway, id, &mut out));
+    let first_requests = shard_requests(out.requests);
+    assert_eq!(first_requests.len(), 4);
+    assert_eq!(answer(&mut gateway, first_requests[0].0, &mut out), [0]);
+    assert_eq!(shard_requests(out.requests).len(), 1);
+
+    // Another call takes the place of the one that was to serve all.
+    gateway.abandon(CallId(4));
+    gateway.wake(Time::ZERO, &mut out);
+    let shared_request_id = shard_requests(out.requests)[0].0;
+    read(&mut gateway, 100, &mut out);
+    assert_eq!(answer(&mut gateway, shared_request_id, &mut out), Vec::from_iter(5..100));
+    let last_request_id = shard_requests(out.requests)[0].0;
+    assert_eq!(answer(&mut gateway, last_request_id, &mut out), [100]);
+    (1..4).for_each(|id| gateway.abandon(CallId(id)));
+    assert!(gateway.readers.is_empty() && gateway.next_deadline().is_none());
+}
