@@ -30,7 +30,12 @@ use crate::{
         failure_of,
     },
 };
-use alloc::{boxed::Box, collections::VecDeque, string::String, vec::Vec};
+use alloc::{
+    boxed::Box,
+    collections::{BTreeMap, VecDeque},
+    string::String,
+    vec::Vec,
+};
 use core::{any::Any, mem, task::Waker, time::Duration};
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -54,6 +59,8 @@ pub(super) struct ServiceRunner<A: Algorithm> {
     open_call_count: usize,
     /// For writes, reads and the openings of sessions.
     admission: [CallQueue; 3],
+    /// The latest call in each slot that has waited for a key, and its deadline.
+    blocked_deadlines: BTreeMap<u32, (CallId, Time)>,
     calls: Arc<Calls>,
     queued_calls: VecDeque<QueuedCall>,
     abandoned_calls: Vec<CallId>,
@@ -83,6 +90,7 @@ impl<A: Algorithm> ServiceRunner<A> {
             outbox: Outbox::default(),
             open_call_count: 0,
             admission: busy_windows.new_queues(),
+            blocked_deadlines: BTreeMap::new(),
             calls,
             queued_calls: VecDeque::new(),
             batch_calls_max: options.batch,
@@ -239,7 +247,7 @@ impl<A: Algorithm> ServiceRunner<A> {
         for id in self.abandoned_calls.drain(..) {
             if self.calls.release(id) {
                 self.open_call_count -= 1;
-                self.admission.iter_mut().for_each(|queue| queue.on_ended(now, id, false));
+                self.admission.iter_mut().for_each(|queue| _ = queue.on_ended(now, id, false));
                 self.service.abandon(now, id, &mut self.outbox);
             }
         }
@@ -304,9 +312,9 @@ impl<A: Algorithm> ServiceRunner<A> {
         }
         self.open_call_count += 1;
         self.counters.calls.add(1);
-        if let Some(queue_index) = queue_index {
-            let call = &queued_call.call;
-            self.admission[queue_index].on_admitted(now, call.id, call.body.len());
+        if let Some((queue_index, deadline)) = queue_index.zip(queued_call.options.deadline) {
+            let (call, deadline) = (&queued_call.call, self.clock.time_of(deadline));
+            self.admission[queue_index].on_admitted(now, call.id, call.body.len(), deadline);
         }
         if let Some(request) = queued_call.manage_request {
             let id = queued_call.call.id;
@@ -429,10 +437,8 @@ impl<A: Algorithm> ServiceRunner<A> {
 
     /// Delivers the service's responses to the waiting callers.
     pub(super) fn deliver_responses(&mut self) {
-        // Their latency so far is that of the path. The rest depends on other callers.
         while let Some(id) = self.service.next_blocked_call() {
-            let now = self.clock.now();
-            self.admission.iter_mut().for_each(|queue| queue.on_ended(now, id, true));
+            self.handle_blocked_call(id);
         }
         if self.outbox.answers.is_empty() {
             return;

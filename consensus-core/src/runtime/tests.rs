@@ -198,6 +198,21 @@ async fn a_service_is_woken_at_its_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_call_that_meets_a_lock_after_its_deadline_is_not_retried() {
+    for options in [Options::default(), separate_task_options()] {
+        let nodes = start_three_nodes(&options);
+        let started_at = tokio::time::Instant::now();
+        let deadline = started_at + Duration::from_millis(2_500);
+        let call_options = super::CallOptions::default().with_deadline(deadline);
+        let reply =
+            nodes[0].handle().call_with(ClientId(1), Sequence(1), body("locked"), call_options);
+        let answer = tokio::time::timeout(Duration::from_secs(10), reply).await;
+        assert_eq!((answer.ok(), started_at.elapsed().as_secs()), (Some(Answer::Unknown), 3));
+        wait_for_open_calls(&nodes[0], 0).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_idle_node_sleeps() {
     let nodes = start_three_nodes(&Options::default());
     assert_eq!(call(&nodes[0], "on").await, Answer::Done(body("on")));

@@ -190,12 +190,15 @@ pub(super) type Blocker = Arc<Mutex<()>>;
 /// - `busy` is read-only and is rejected;
 /// - `block` blocks the thread while the [`Blocker`] is locked;
 /// - `wait` blocks like `block`, but after it is stored;
-/// - `later` gets its response after a second.
+/// - `later` gets its response after a second;
+/// - `locked` meets a lock once a second, and never gets a response.
 #[derive(Default)]
 pub(super) struct Echo {
     blocker: Blocker,
     open_calls: BTreeMap<CallId, Bytes>,
     deferred_call: Option<(Time, CallId)>,
+    /// The next attempt of a `locked` call, and whether the last one has been reported.
+    locked_call: Option<(Time, CallId, bool)>,
 }
 
 impl Service<Toy> for Echo {
@@ -207,6 +210,7 @@ impl Service<Toy> for Echo {
         match &call.body[..] {
             b"panic" => panic!("the service was asked to panic"),
             b"later" => self.deferred_call = Some((now + Duration::from_secs(1), call.id)),
+            b"locked" => self.locked_call = Some((now + Duration::from_secs(1), call.id, false)),
             b"block" => {
                 drop(self.blocker.lock());
                 out.answer(call.id, Answer::Done(call.body));
@@ -229,11 +233,18 @@ impl Service<Toy> for Echo {
         }
     }
 
-    fn next_wake(&self) -> Option<Time> {
-        self.deferred_call.map(|(deadline, _)| deadline)
+    fn next_blocked_call(&mut self) -> Option<CallId> {
+        let (_, id, is_reported) = self.locked_call.as_mut()?;
+        (!core::mem::replace(is_reported, true)).then_some(*id)
     }
 
-    fn wake(&mut self, _: Time, out: &mut Outbox<Toy>) {
+    fn next_wake(&self) -> Option<Time> {
+        self.deferred_call.map(|(deadline, _)| deadline).or(self.locked_call.map(|call| call.0))
+    }
+
+    fn wake(&mut self, now: Time, out: &mut Outbox<Toy>) {
+        self.locked_call =
+            self.locked_call.map(|(_, id, _)| (now + Duration::from_secs(1), id, false));
         if let Some((_, call_id)) = self.deferred_call.take() {
             out.answer(call_id, Answer::Done(Bytes::from_static(b"later")));
         }
@@ -241,6 +252,7 @@ impl Service<Toy> for Echo {
 
     fn abandon(&mut self, _: Time, id: CallId, _: &mut Outbox<Toy>) {
         self.open_calls.remove(&id);
+        self.locked_call.take_if(|call| call.1 == id);
         self.deferred_call = self.deferred_call.filter(|(_, deferred_id)| *deferred_id != id);
     }
 }

@@ -412,8 +412,9 @@ pub trait Service<P: Protocol> {
         self.wrapped().map_or(0, Service::conflict_count)
     }
 
-    /// Takes an open call that has begun to wait for a key that another call holds. The node then
-    /// admits another call in its place. Polled after every batch. Default: none.
+    /// Takes an open, unanswered call that has met a key that another call holds. The node then
+    /// admits another call in its place, and [abandons](Self::abandon) the call if it is returned after
+    /// its deadline. Polled after every batch. Default: none.
     fn next_blocked_call(&mut self) -> Option<CallId> {
         self.wrapped_mut()?.next_blocked_call()
     }

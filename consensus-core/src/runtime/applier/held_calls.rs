@@ -1,6 +1,6 @@
 //! Applies the [admission of calls](crate::runtime::call_admission) to a service.
 
-use super::ServiceRunner;
+use super::{ServiceRunner, pending_calls::slot_index};
 use crate::{
     Algorithm, Sequence, Time,
     runtime::{
@@ -71,6 +71,20 @@ impl<A: Algorithm> ServiceRunner<A> {
                 };
                 self.handle_call(now, queued_call, Some(queue_index));
             }
+        }
+    }
+
+    /// Frees the room of a call that waits for a key. Nothing limits its retries from then on, so they
+    /// end when its caller has left.
+    pub(super) fn handle_blocked_call(&mut self, id: CallId) {
+        let now = self.clock.now();
+        let slot = slot_index(id);
+        let deadline = self.admission.iter_mut().find_map(|queue| queue.on_ended(now, id, false));
+        self.blocked_deadlines.extend(deadline.map(|deadline| (slot, (id, deadline))));
+        let is_late = |&(call, deadline): &(CallId, Time)| call == id && deadline < now;
+        if self.blocked_deadlines.get(&slot).is_some_and(is_late) {
+            self.service.abandon(now, id, &mut self.outbox);
+            self.outbox.answers.push((id, Answer::Unknown));
         }
     }
 

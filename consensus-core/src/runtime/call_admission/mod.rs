@@ -1,4 +1,4 @@
-//! The admission of calls: a service is given only the work that it can finish soon.
+//! The admission of calls: a service is given only the work that it can finish in time.
 //!
 //! A call that has entered a protocol is executed even if its caller has left. Under overload the
 //! queue there would outlast every timeout, and all work would be wasted. So calls wait here, where
@@ -15,11 +15,10 @@
 //! A leader's links carry 500 writes per second, and a lone write takes 40 ms. 2,000 callers arrive,
 //! each with a timeout of 1 s. With all of them admitted, every write would take 4 s, and none would succeed.
 //!
-//! 1. The window grows while the latency stays below what it allows, about 100 ms here. At 500 writes per
-//!    second, that is 50 open calls.
-//! 2. One step further, the latency is too high. The window *drains*: it halves its limit for a round.
-//! 3. The latency falls, so the cause was a queue, and the window grows again. Had the latency stayed, the
-//!    path would have become slower: the window would allow the new latency, and restore its limit.
+//! 1. The window measures the rate, and admits the 500 calls that fit their timeout. Others are rejected.
+//! 2. That shows an overload. The window *drains*: it cuts its limit for a round, and the latency falls.
+//!    Had the latency stayed, the path would have become slower, and the limit would be restored.
+//! 3. The window grows while the latency is below what it allows: about 100 ms here, or 50 open calls.
 //! 4. The other 1,950 calls wait. About 400 of them get their turn in time, and the rest are rejected
 //!    after 0.8 s, without having been executed. The links stay full of writes that succeed.
 //!

@@ -16,17 +16,12 @@ pub(super) const ROUND_MIN: Duration = Duration::from_millis(100);
 /// A call that is faster has met no queue. It may also have missed the bottleneck, so it does not
 /// count in the latency.
 pub(super) const PROMPT_LATENCY: Duration = Duration::from_millis(25);
-/// A rate counts as higher from this factor on.
-pub(super) const RATE_GAIN_MIN: f64 = 1.125;
 /// How much of a past round's rate still counts in the next.
 const RATE_DECAY: f64 = 0.75;
 /// How long a low latency shows that the path can be fast. BBR keeps its minimum for as long.
 const MINIMUM_PERIOD: Duration = Duration::from_secs(10);
 /// Conflicts are frequent above this share of the results.
 const CONFLICT_SHARE_MAX: f64 = 1.0 / 16.0;
-/// A transaction takes up to four writes in sequence, and each waits for the sync before its own.
-/// One more write is the margin.
-const SYNCS_PER_CALL_MAX: u32 = 10;
 
 /// A sum of durations, and their number.
 #[derive(Clone, Copy, Debug, Default)]
@@ -54,8 +49,6 @@ pub(super) struct Round {
     pub(super) completed: Work,
     /// When the oldest completed call was admitted, and the work that had been completed until then.
     pub(super) oldest_call: Option<(Time, Work)>,
-    /// The longest time without a completion.
-    pub(super) longest_stall: Duration,
     /// The latencies of the calls that were not prompt.
     pub(super) slow: Mean,
     /// The same for the calls that were admitted before the current drain. These are not in `slow`.
@@ -63,16 +56,20 @@ pub(super) struct Round {
     /// The most that was open.
     pub(super) peak: Work,
     pub(super) was_full: bool,
+    pub(super) rejected_count: usize,
+    /// The calls that ended after their deadline, but would have been in time with a short queue.
+    pub(super) late_count: u32,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Path {
     /// The longest round trip to a peer.
     pub(super) round_trip: Duration,
-    pub(super) sync_time: Duration,
     /// The work completed per second in the best recent round. A round with a stall, or after a cut,
     /// shows less than the path can carry.
     pub(super) rate: Work,
+    /// The highest rate since the latency was last too high. A light load does not lower it.
+    pub(super) capacity: Work,
     /// The mean latency of the last round's slow calls. Zero if it had none.
     pub(super) latency: Duration,
     pub(super) lowest_latency: RecentMinimum,
@@ -81,26 +78,28 @@ pub(super) struct Path {
     pub(super) reachable_latency: RecentMinimum,
     /// The mean timeout of the latest calls.
     pub(super) timeout: Duration,
-    /// The timeouts of the calls that were admitted in this round.
-    pub(super) new_timeouts: Mean,
     /// The service's total of conflicts at the start of the round.
     conflict_count: u64,
     pub(super) has_conflicts: bool,
 }
 
 impl Path {
-    /// Takes the timeout, the conflicts and the rate from a round that has ended.
+    /// Takes the conflicts and the rate from a round that has ended.
     pub(super) fn end_round(&mut self, round: &Round, rate: Work, conflict_count: u64) {
-        let timeouts = mem::take(&mut self.new_timeouts);
-        if timeouts.count > 0 {
-            self.timeout = timeouts.get();
-        }
         let earlier_count = mem::replace(&mut self.conflict_count, conflict_count);
         let new_conflicts = conflict_count.saturating_sub(earlier_count);
         self.has_conflicts = new_conflicts as f64 > round.completed.calls * CONFLICT_SHARE_MAX;
         // If even the mean call was late, the earlier rate was that of cheaper calls.
-        let is_late = round.slow.get().max(round.drained.get()) > self.usable_timeout();
+        let is_late = round.slow.get().max(round.drained.get()) > self.timeout * 3 / 4;
         self.rate = if is_late { rate } else { rate.max(self.rate * RATE_DECAY) };
+        self.capacity = self.capacity.max(self.rate);
+    }
+
+    /// A round with a queue shows all that the path can carry. A stall completes little too, but it
+    /// leaves work `open`, unlike a slow batch in the application.
+    pub(super) fn lower_capacity(&mut self, round: &Round, time: Duration, open: Work) {
+        let carried = self.work_for(time).max(round.completed).min(round.completed + open);
+        self.capacity = self.capacity.min(carried * time.as_secs_f64().recip());
     }
 
     /// Little's law: the open work that gives `latency` at the measured rate.
@@ -110,41 +109,27 @@ impl Path {
 
     /// Groups that share a link see each other's queues as the base, and would outbid each other
     /// until all calls are late. With a common maximum they drain together. Only a path that has not
-    /// been fast lately may exceed it, or one whose disk or a lost packet explains the latency.
+    /// been fast lately may exceed it, or one on which a lost packet explains the latency.
     pub(super) fn latency_max(&self) -> Duration {
         let fast_latency = self.lowest_latency.get() * 5 / 4 + self.round_trip;
-        (self.timeout / 3).max(self.disk_latency()).max(fast_latency).max(ROUND_MIN)
+        (self.timeout / 3).max(fast_latency).max(ROUND_MIN)
     }
 
-    /// Whether the base is too unreliable to set the allowed latency alone. The work of aborted calls
-    /// outlasts a drain and inflates the base, so each queue would justify a longer one. Groups are
-    /// exempt, because one cannot drain the queue of the others.
-    pub(super) const fn is_bound_to_lowest_latency(&self, is_shared: bool) -> bool {
-        self.has_conflicts && !is_shared
-    }
-
-    /// The upper limit of the allowed latency, whatever base was measured.
+    /// The upper limit of the allowed latency, whatever base was measured. A group that shares its host
+    /// cannot drain the queue of the others.
     pub(super) fn allowed_max(&self, is_shared: bool) -> Duration {
-        let latency_max = self.latency_max();
-        if !self.is_bound_to_lowest_latency(is_shared) {
-            return latency_max;
+        if is_shared {
+            return self.latency_max();
         }
-        // A lost packet at most doubles the latency.
-        latency_max.min(self.disk_latency().max(2 * self.reachable_latency.get()))
-    }
-
-    /// The latency that the disk may cause without any queue.
-    pub(super) fn disk_latency(&self) -> Duration {
-        // Shorter syncs may be the effect of the load.
-        if self.sync_time < ROUND_MIN {
-            return Duration::ZERO;
+        // The lowest latency may be that of the simplest call, while a transaction takes many round trips.
+        let latency_max = self.latency_max().max(self.timeout.min(8 * self.round_trip));
+        // The work of aborted calls outlasts a drain and inflates the base, so each queue would justify a
+        // longer one. A lost packet at most doubles the latency.
+        if self.has_conflicts {
+            latency_max.min(2 * self.reachable_latency.get())
+        } else {
+            latency_max
         }
-        (SYNCS_PER_CALL_MAX * self.sync_time).min(self.usable_timeout())
-    }
-
-    /// The latency beyond which some calls are probably late.
-    pub(super) fn usable_timeout(&self) -> Duration {
-        self.timeout * 3 / 4
     }
 }
 

@@ -74,7 +74,9 @@ impl CallQueue {
 
     /// Whether [`next_call`](Self::next_call) has a call.
     pub(in crate::runtime) fn has_next_call(&self) -> bool {
-        self.held_count > 0 && self.paused_until.is_none() && self.window.has_room()
+        let oldest_call = self.turns.front().and_then(|source| self.queues.get(source)?.front());
+        self.paused_until.is_none()
+            && oldest_call.is_some_and(|call| self.window.has_room(call.deadline))
     }
 
     pub(in crate::runtime) const fn has_open_calls(&self) -> bool {
@@ -102,11 +104,13 @@ impl CallQueue {
         deadline: Time,
     ) -> Verdict {
         let timeout = deadline.since(now);
-        let has_room = self.held_count == 0 && self.window.has_room()
+        let has_room = self.held_count == 0 && self.window.has_room(deadline)
             || self.window.has_room_beside_larger_calls(call.call.body.len());
         if !has_room {
             self.window.on_full();
             if timeout < self.window.time_needed() {
+                self.window.on_rejected(1);
+                self.window.on_missed(timeout);
                 return Verdict::Reject;
             }
             // As in FQ-CoDel, a source without a queue goes first. It does not wait for a drain either.
@@ -214,7 +218,9 @@ impl CallQueue {
         }
         self.last_expiry_at = now;
         let finishes_at = now + self.window.time_needed();
-        self.remove_held(|_, deadline| deadline <= finishes_at)
+        let late_ids = self.remove_held(|_, deadline| deadline <= finishes_at);
+        self.window.on_rejected(late_ids.len());
+        late_ids
     }
 
     /// Removes and returns the waiting calls that `should_remove` selects by ID and deadline.
@@ -248,26 +254,39 @@ impl CallQueue {
 
     /// Counts a call that is passed to the service.
     #[inline]
-    pub(in crate::runtime) fn on_admitted(&mut self, now: Time, id: CallId, body_bytes: usize) {
+    pub(in crate::runtime) fn on_admitted(
+        &mut self,
+        now: Time,
+        id: CallId,
+        body_bytes: usize,
+        deadline: Time,
+    ) {
         let index = slot_index(id) as usize;
         if self.charges.len() <= index {
             self.charges.resize(index + 1, None);
         }
-        if self.held_count > 0 && !self.window.has_room() {
+        if self.held_count > 0 && !self.window.has_room(deadline) {
             self.overtaking_call.get_or_insert(id);
         }
-        self.charges[index] = Some(self.window.admit(now, Work::of_call(body_bytes)));
+        self.charges[index] = Some(self.window.admit(now, Work::of_call(body_bytes), deadline));
     }
 
     /// Notes the end of a call, unless it is not open here. Must be called before its slot is used again.
+    /// Returns its deadline.
     #[inline]
-    pub(in crate::runtime) fn on_ended(&mut self, now: Time, id: CallId, has_result: bool) {
+    pub(in crate::runtime) fn on_ended(
+        &mut self,
+        now: Time,
+        id: CallId,
+        has_result: bool,
+    ) -> Option<Time> {
         self.overtaking_call.take_if(|call| *call == id);
-        match self.charges.get_mut(slot_index(id) as usize).and_then(Option::take) {
-            Some(charge) if has_result => self.window.complete(now, charge),
-            Some(charge) => self.window.release(now, charge),
-            None => {}
+        let charge = self.charges.get_mut(slot_index(id) as usize)?.take()?;
+        match has_result {
+            true => self.window.complete(now, charge),
+            false => self.window.release(now, charge),
         }
+        Some(charge.deadline)
     }
 
     /// Ends a batch of calls to [`on_ended`](Self::on_ended). `conflict_count` is the service's
@@ -278,7 +297,6 @@ impl CallQueue {
         conflict_count: u64,
         round_trip: Duration,
     ) {
-        let is_idle = self.held_count == 0 && !self.has_open_calls();
-        self.window.adjust(now, is_idle, conflict_count, round_trip);
+        self.window.adjust(now, self.held_count, conflict_count, round_trip);
     }
 }

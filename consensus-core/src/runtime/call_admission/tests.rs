@@ -140,14 +140,15 @@ fn simulate(
             outcome.in_time += u32::from(!is_late);
             outcome.latency_max = outcome.latency_max.max(latency);
         }
-        let mut start = |admission: &mut CallQueue, id: CallId| {
+        let mut start = |admission: &mut CallQueue, id: CallId, started_at: Time| {
             let path = sources[source_of[id.0 as usize]].path;
             let Path { work, delay, batch_interval, stall, .. } = if now < path.slow_from {
                 Path { delay: path.earlier_delay, ..INSTANT }
             } else {
                 path
             };
-            admission.on_admitted(now, id, body_bytes);
+            let deadline = started_at + sources[source_of[id.0 as usize]].timeout;
+            admission.on_admitted(now, id, body_bytes, deadline);
             busy_until = busy_until.max(now) + work;
             let done_at = if work.is_zero() { now } else { busy_until };
             started_count += u32::from(path.has_unequal_calls);
@@ -181,7 +182,8 @@ fn simulate(
             );
             rejected_ids.extend(admission.expire(now));
             while let Some(queued_call) = admission.next_call(now) {
-                start(admission, queued_call.call.id);
+                let id = queued_call.call.id;
+                start(admission, id, started_at[id.0 as usize]);
             }
         }
         if is_open_loop {
@@ -194,7 +196,7 @@ fn simulate(
             let admission = &mut groups[caller % group_count];
             let call = queued_call(id, source_of[caller], body.clone());
             match admission.judge(now, &call, deadline) {
-                Verdict::Admit => start(admission, id),
+                Verdict::Admit => start(admission, id, now),
                 Verdict::Reject => rejected_ids.push(id),
                 Verdict::Hold => admission.hold(now, call, deadline),
             }
@@ -300,7 +302,7 @@ fn a_window_that_completes_at_once_is_refilled_in_parts() {
     let mut admission = CallQueue::new(Arc::default());
     let round_trip = 400 * MS;
     admission.on_batch_started(Time::ZERO, round_trip, Duration::ZERO);
-    admission.on_admitted(Time::ZERO, CallId(0), 0);
+    admission.on_admitted(Time::ZERO, CallId(0), 0, Time::ZERO + SECOND);
     let mut now = Time::ZERO + round_trip;
     admission.on_ended(now, CallId(0), true);
     admission.on_batch_ended(now, 0, round_trip);
@@ -312,7 +314,7 @@ fn a_window_that_completes_at_once_is_refilled_in_parts() {
         assert!(admission.expire(now).is_empty());
         let mut call_count = 0;
         while let Some(queued_call) = admission.next_call(now) {
-            admission.on_admitted(now, queued_call.call.id, 4_000);
+            admission.on_admitted(now, queued_call.call.id, 4_000, now + SECOND);
             call_count += 1;
         }
         bursts.push((now.since(Time::ZERO).as_millis(), call_count));
@@ -328,7 +330,7 @@ fn only_a_queue_that_is_far_too_long_serves_its_newest_call() {
         // Ten calls per second, although more are waiting.
         let mut now = Time::ZERO;
         for _ in 0..2 {
-            admission.on_admitted(now, CallId(0), 0);
+            admission.on_admitted(now, CallId(0), 0, now + SECOND);
             admission.window.on_full();
             now = now + 100 * MS;
             admission.on_ended(now, CallId(0), true);
@@ -346,7 +348,9 @@ fn many_sources_get_longer_turns_in_a_wide_window() {
     for (open_count, expected_ids) in [(1, [0, 10, 20, 30, 40, 50]), (96, [0, 1, 2, 10, 11, 12])] {
         let mut admission = CallQueue::new(Arc::default());
         admission.on_batch_started(Time::ZERO, 400 * MS, Duration::ZERO);
-        (0..open_count).for_each(|id| admission.on_admitted(Time::ZERO, CallId(100 + id), 0));
+        (0..open_count).for_each(|id| {
+            admission.on_admitted(Time::ZERO, CallId(100 + id), 0, Time::ZERO + SECOND)
+        });
         for id in 0..80 {
             let call = queued_call(CallId(id), id as usize / 10, Bytes::new());
             admission.hold(Time::ZERO, call, Time::ZERO + 10 * SECOND);
@@ -363,7 +367,7 @@ fn many_sources_get_longer_turns_in_a_wide_window() {
 fn count_admitted(admission: &mut CallQueue, now: Time, body_bytes: usize) -> usize {
     let is_admitted = |id: &u64| {
         let verdict = admission.judge(now, &call_of(body_bytes), now + SECOND);
-        admission.on_admitted(now, CallId(*id), body_bytes);
+        admission.on_admitted(now, CallId(*id), body_bytes, now + SECOND);
         verdict == Verdict::Admit
     };
     (0..).take_while(is_admitted).count()
@@ -376,21 +380,23 @@ fn a_window_that_has_carried_small_calls_admits_few_large_ones() {
         let mut now = Time::ZERO;
         for _ in 0..500 {
             assert_eq!(admission.judge(now, &call_of(0), now + SECOND), Verdict::Admit);
-            admission.on_admitted(now, CallId(0), 0);
+            admission.on_admitted(now, CallId(0), 0, now + SECOND);
             now = now + MS / 4;
             admission.on_ended(now, CallId(0), true);
             admission.on_batch_ended(now, 0, MS);
         }
         count_admitted(&mut admission, now, body_bytes)
     };
-    assert_eq!([admitted_count(0), admitted_count(2_000)], [3_000, 17]);
+    assert_eq!([admitted_count(0), admitted_count(2_000)], [4_000, 17]);
 }
 
 #[test]
 fn small_calls_do_not_wait_for_the_bytes_of_large_ones() {
     let admitted_count = |body_bytes| {
         let mut admission = CallQueue::new(Arc::default());
-        (0..4).for_each(|id| admission.on_admitted(Time::ZERO, CallId(1_000 + id), 1 << 20));
+        (0..4).for_each(|id| {
+            admission.on_admitted(Time::ZERO, CallId(1_000 + id), 1 << 20, Time::ZERO + SECOND)
+        });
         count_admitted(&mut admission, Time::ZERO, body_bytes)
     };
     assert_eq!([admitted_count(16), admitted_count(1 << 20)], [123, 0]);
@@ -408,7 +414,7 @@ fn small_calls_among_large_ones_reserve_no_room_for_more_large_ones() {
                     admission.judge(now, &call_of(body_bytes), now + SECOND),
                     Verdict::Admit
                 );
-                admission.on_admitted(now, CallId(0), body_bytes);
+                admission.on_admitted(now, CallId(0), body_bytes, now + SECOND);
                 admission.on_ended(now, CallId(0), true);
             }
             now = now + 10 * MS;
@@ -425,14 +431,14 @@ fn small_calls_among_large_ones_reserve_no_room_for_more_large_ones() {
 fn calls_that_complete_together_do_not_inflate_the_rate() {
     let mut admission = CallQueue::new(Arc::default());
     let mut now = Time::ZERO;
-    (0..100).for_each(|id| admission.on_admitted(now, CallId(id), 2_000));
+    (0..100).for_each(|id| admission.on_admitted(now, CallId(id), 2_000, now + SECOND));
     admission.window.note_timeout(SECOND);
     for (ids, wait) in [(0..1, 900 * MS), (1..100, 100 * MS)] {
         now = now + wait;
-        ids.for_each(|id| admission.on_ended(now, CallId(id), true));
+        ids.for_each(|id| _ = admission.on_ended(now, CallId(id), true));
         admission.on_batch_ended(now, 0, MS);
     }
-    admission.on_admitted(now, CallId(0), 2_000);
+    admission.on_admitted(now, CallId(0), 2_000, now + SECOND);
     now = now + 100 * MS;
     admission.on_ended(now, CallId(0), true);
     admission.on_batch_ended(now, 0, MS);
@@ -447,12 +453,12 @@ fn the_latency_of_a_past_outage_rejects_no_calls() {
     let judge =
         |admission: &mut CallQueue, now| admission.judge(now, &call_of(8_000), now + SECOND);
     let mut serve = |admission: &mut CallQueue, call_count, latency| {
-        (0..call_count).for_each(|id| admission.on_admitted(now, CallId(id), 8_000));
+        (0..call_count).for_each(|id| admission.on_admitted(now, CallId(id), 8_000, now + SECOND));
         now = now + latency;
         admission.on_ended(now, CallId(0), true);
         admission.on_batch_ended(now, 0, MS);
         let verdict_beside_others = judge(admission, now);
-        (1..call_count).for_each(|id| admission.on_ended(now, CallId(id), true));
+        (1..call_count).for_each(|id| _ = admission.on_ended(now, CallId(id), true));
         admission.on_batch_ended(now, 0, MS);
         (verdict_beside_others, judge(admission, now))
     };
@@ -475,6 +481,13 @@ fn a_quiet_source_is_served_beside_an_overload() {
     let quiet = run(&[heavy, Source { callers: 1, ..heavy }], 256)[1];
     assert_eq!((quiet.rejected, quiet.late), (0, 0));
     assert!(quiet.in_time > 20 && quiet.latency_max < SECOND / 2, "{quiet:?}");
+}
+
+#[test]
+fn an_impatient_source_is_served_beside_a_patient_one() {
+    let patient = Source { callers: 2_000, timeout: 30 * SECOND, path: FULL_LINK };
+    let outcomes = run(&[patient, Source { callers: 1, timeout: SECOND, ..patient }], 256);
+    assert!(outcomes.iter().all(|outcome| outcome.rejected + outcome.late == 0), "{outcomes:?}");
 }
 
 #[test]
@@ -613,7 +626,7 @@ fn goodput_of_blocking_application(call_time: Duration, factor: u32, timeout: Du
     // Sessions are opened in no time.
     for _ in 0..500 {
         assert_eq!(queue.judge(now, &call_of(0), now + timeout), Verdict::Admit);
-        queue.on_admitted(now, CallId(0), 0);
+        queue.on_admitted(now, CallId(0), 0, now + SECOND);
         now = now + MS;
         queue.on_ended(now, CallId(0), true);
         queue.on_batch_ended(now, 0, Duration::ZERO);
@@ -626,14 +639,14 @@ fn goodput_of_blocking_application(call_time: Duration, factor: u32, timeout: Du
         let mut batch = Vec::new();
         queue.expire(now);
         while let Some(queued_call) = queue.next_call(now) {
-            queue.on_admitted(now, queued_call.call.id, 16);
+            queue.on_admitted(now, queued_call.call.id, 16, arrival(queued_call.call.id) + timeout);
             batch.push(queued_call.call.id);
         }
         while arrival(next_id) <= now {
             let deadline = arrival(next_id) + timeout;
             match queue.judge(now, &call_of(16), deadline) {
                 Verdict::Admit => {
-                    queue.on_admitted(now, next_id, 16);
+                    queue.on_admitted(now, next_id, 16, deadline);
                     batch.push(next_id);
                 }
                 Verdict::Hold => queue.hold(now, queued_call(next_id, 0, Bytes::new()), deadline),

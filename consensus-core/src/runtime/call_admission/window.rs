@@ -1,17 +1,17 @@
 //! How much work a service may have open.
 //!
-//! More open work than keeps the slowest resource busy only adds queueing delay. As in TCP Vegas, the
-//! signal is therefore the latency above the [base](super::path). The window measures the base the way
+//! While calls meet their deadlines, the window is *lenient*: it admits whatever the path's capacity
+//! can finish in time. A stall, a burst or a long queue of patient callers is no overload.
+//!
+//! Once calls miss them, the window keeps the queue short, until no call waits any more. As in TCP Vegas,
+//! the signal is the latency above the [base](super::path). The window measures the base the way
 //! BBR does: when the latency is too high, it drains its own queue, and takes the latency that remains.
 //!
-//! A stall raises the latency too, but its queue dissolves without a drain. A load that the window
-//! has not held back is therefore left alone until its calls come close to their timeout.
-//!
 //! A transaction holds its locks while it queues, so a queue also multiplies the conflicts, whose
-//! retries add to the load. While conflicts are frequent, the window allows a shorter queue.
+//! retries add to the load. Frequent conflicts among many calls therefore count as overload too.
 
 use super::{
-    path::{LATENCY_ALLOWED_MIN, PROMPT_LATENCY, Path, RATE_GAIN_MIN, ROUND_MIN, Round},
+    path::{LATENCY_ALLOWED_MIN, PROMPT_LATENCY, Path, ROUND_MIN, Round},
     work::Work,
 };
 use crate::Time;
@@ -26,9 +26,7 @@ use core::{
 const LIMIT_MIN: Work = Work { calls: 128.0, bytes: 32_768.0 };
 /// So many calls may be open, however large or slow they are.
 const OPEN_CALLS_MIN: usize = 4;
-/// The longest queue that a window without pressure leaves room for.
-const RESERVE_MAX: Duration = Duration::from_millis(2_500);
-/// A longer timeout justifies no longer queue. Its call can wait outside, where it delays no other.
+/// Under overload, a longer timeout justifies no longer queue. Its call can wait outside, where it delays no other.
 const TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// The resolution of the runtime's timers.
 const GAP_MIN: Duration = Duration::from_millis(1);
@@ -37,6 +35,7 @@ const GAP_MIN: Duration = Duration::from_millis(1);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Charge {
     admitted_at: Time,
+    pub(super) deadline: Time,
     work: Work,
     /// The window's `completed` at that time.
     completed_before: Work,
@@ -44,10 +43,9 @@ pub(super) struct Charge {
 
 #[derive(Clone, Copy, Debug, Default)]
 enum Phase {
-    /// The rate has risen in every full round, as in BBR's startup. It shows what the window allows,
-    /// and not what the path can carry.
+    /// The limit applies only where it exceeds what the capacity allows.
     #[default]
-    Starting,
+    Lenient,
     /// The limit grows until the latency is too high.
     Probing,
     /// The limit was cut, and the effect on the latency is not known yet.
@@ -70,6 +68,8 @@ pub(super) struct Window {
     limit: Work,
     /// The latency above which the limit is cut.
     allowed_latency: Duration,
+    /// Whether calls were late in the last round, or more were offered than fit their timeout.
+    is_overloaded: bool,
     /// Whether the latency has ever been too high.
     has_been_late: bool,
     /// Whether the latency has risen under load since the window was last idle.
@@ -92,10 +92,16 @@ impl Window {
         window
     }
 
-    pub(super) fn has_room(&self) -> bool {
-        self.open.is_below(self.limit)
+    /// Whether a call with this deadline may be admitted.
+    pub(super) fn has_room(&self, deadline: Time) -> bool {
+        let mut limit = self.limit;
+        if self.is_lenient() {
+            limit =
+                limit.max(self.path.capacity * deadline.since(self.last_progress_at).as_secs_f64());
+        }
+        self.open.is_below(limit)
             || self.may_exceed_limit
-            || self.open.is_below(self.limit.max(self.minimum()))
+            || self.open.is_below(limit.max(self.minimum()))
             || self.open.calls < self.calls_min()
     }
 
@@ -111,10 +117,6 @@ impl Window {
     /// long queue.
     fn sharer_count(&self) -> usize {
         self.busy_count.load(Relaxed).max(1)
-    }
-
-    fn is_shared(&self) -> bool {
-        self.sharer_count() > 1
     }
 
     fn calls_min(&self) -> f64 {
@@ -136,18 +138,6 @@ impl Window {
         work.calls > self.calls_min() + 1.0 && !work.is_below(self.minimum() * 1.5)
     }
 
-    fn grow_by(&mut self, work: Work) {
-        self.limit = self.limit.max(self.minimum()) + work;
-    }
-
-    /// Lowers the limit to `limit`. A few bytes have not caused the delay, so their limit stays.
-    fn cut_to(&mut self, mut limit: Work, round: &Round) {
-        if round.peak.bytes < self.minimum().bytes {
-            limit.bytes = self.limit.bytes;
-        }
-        self.limit = self.limit.min(limit);
-    }
-
     pub(super) const fn is_empty(&self) -> bool {
         self.open.calls == 0.0
     }
@@ -156,8 +146,8 @@ impl Window {
         self.open
     }
 
-    const fn is_starting(&self) -> bool {
-        matches!(self.phase, Phase::Starting)
+    const fn is_lenient(&self) -> bool {
+        matches!(self.phase, Phase::Lenient)
     }
 
     const fn drain(&self) -> Option<Drain> {
@@ -169,29 +159,32 @@ impl Window {
     /// during every round trip.
     pub(super) fn gap_after_burst(&self, earlier: Work) -> Option<Duration> {
         let gap = self.path.round_trip.min(self.path.latency) / 8;
-        let burst_max = self.limit.max(LIMIT_MIN) * 0.25;
+        let burst_max = self.limit.max(LIMIT_MIN).max(earlier) * 0.25;
         (gap >= GAP_MIN && !(self.open - earlier).is_below(burst_max)).then_some(gap)
     }
 
-    /// The time that a call needs once it is admitted, with a reserve for the queue to grow.
+    /// The time that a call needs once it is admitted, with a reserve for the queue to grow. A large
+    /// reserve costs nothing under overload, when another call can take the place of a rejected one.
     pub(super) fn time_needed(&self) -> Duration {
         if self.path.latency.is_zero() {
             PROMPT_LATENCY
         } else {
-            self.path.latency + self.allowed_latency
+            self.path.latency + self.allowed_latency / if self.is_overloaded { 1 } else { 4 }
         }
     }
 
     /// Whether `work` is known to take longer than `time`.
     pub(super) fn takes_longer(&self, work: Work, time: Duration) -> bool {
-        let possible_cost = self.path.work_for(time).cost();
-        !self.is_starting() && self.path.rate.calls > 0.0 && work.cost() > possible_cost
+        self.path.rate.calls > 0.0 && work.cost() > self.path.work_for(time).cost()
     }
 
-    /// Notes the time that an admitted call had left when it arrived. Rejected calls do not count,
+    /// Notes the time that an admitted call had left when it arrived. Hopeless calls do not count,
     /// because most are retries at the end of their timeout.
     pub(super) fn note_timeout(&mut self, timeout: Duration) {
-        self.path.new_timeouts.add(timeout.min(TIMEOUT_MAX));
+        if timeout >= self.path.latency {
+            let (mean, timeout) = (self.path.timeout, timeout.min(TIMEOUT_MAX));
+            self.path.timeout = if mean.is_zero() { timeout } else { (mean * 15 + timeout) / 16 };
+        }
     }
 
     /// Notes that a call has found no room. Only then is there a reason to grow.
@@ -199,10 +192,14 @@ impl Window {
         self.round.was_full = true;
     }
 
-    pub(super) fn admit(&mut self, now: Time, work: Work) -> Charge {
+    pub(super) const fn on_rejected(&mut self, count: usize) {
+        self.round.rejected_count += count;
+    }
+
+    pub(super) fn admit(&mut self, now: Time, work: Work, deadline: Time) -> Charge {
         if self.is_idle(now) {
             self.has_seen_queue = false;
-            self.phase = Phase::Starting;
+            self.phase = Phase::Lenient;
             // An idle time would lower the measured rate.
             self.round = Round { started_at: now, ..Round::default() };
         }
@@ -213,11 +210,24 @@ impl Window {
         self.round.peak = self.round.peak.max(self.open);
         self.may_exceed_limit = false;
         self.last_progress_at = now;
-        Charge { admitted_at: now, work, completed_before: self.completed }
+        Charge { admitted_at: now, deadline, work, completed_before: self.completed }
+    }
+
+    /// Notes a call for which `time` was not enough. Returns whether a short queue would have saved it.
+    pub(super) fn on_missed(&mut self, time: Duration) -> bool {
+        let is_avoidable = time >= self.allowed_latency * 3 / 2;
+        if is_avoidable && self.is_lenient() {
+            self.phase = Phase::Probing;
+        }
+        is_avoidable
     }
 
     /// Frees the share of a call that ended without a result, and so says nothing about the rate.
     pub(super) fn release(&mut self, now: Time, charge: Charge) {
+        if charge.deadline < now {
+            self.round.late_count +=
+                u32::from(self.on_missed(charge.deadline.since(charge.admitted_at)));
+        }
         self.open = self.open - charge.work;
         if self.is_empty() {
             self.busy_count.fetch_sub(1, Relaxed);
@@ -234,9 +244,7 @@ impl Window {
         if round.oldest_call.is_none_or(|(oldest_at, _)| admitted_at < oldest_at) {
             round.oldest_call = Some((admitted_at, charge.completed_before));
         }
-        let previous_result_at = self.last_result_at.replace(now).unwrap_or(Time::ZERO);
-        let stall = now.since(previous_result_at.max(round.started_at));
-        round.longest_stall = round.longest_stall.max(stall);
+        self.last_result_at = Some(now);
         // Growing only between rounds would take long: double, like TCP's slow start.
         if self.record_latency(admitted_at, now.since(admitted_at)) && self.round.was_full {
             let previous_limit = self.limit.max(self.minimum());
@@ -259,13 +267,12 @@ impl Window {
         let is_lowest = !self.has_seen_queue && latency <= self.path.lowest_latency.get() * 9 / 8;
         // The transport's own slow start delays the first calls on a long link, like a queue.
         let latency_of_link = (self.path.round_trip * 3 / 2).min(self.allowed_latency / 2);
-        is_lowest || self.is_starting() && latency <= latency_of_link
+        is_lowest || self.is_lenient() && latency <= latency_of_link
     }
 
     /// Raises the limit of a window without a current measurement, such as that of a new leader. A
     /// slow path holds more calls without a queue, and a window takes longer to grow on it.
     pub(super) fn fit_path(&mut self, now: Time, round_trip: Duration, sync_time: Duration) {
-        self.path.sync_time = sync_time;
         let is_unmeasured = self.path.rate.calls == 0.0;
         // A write waits for the sync in progress, and then for its own.
         let disk_delay = if self.is_idle(now) { 2 * sync_time } else { Duration::ZERO };
@@ -292,58 +299,55 @@ impl Window {
     pub(super) fn adjust(
         &mut self,
         now: Time,
-        is_idle: bool,
+        held_count: usize,
         conflict_count: u64,
         round_trip: Duration,
     ) {
-        if !self.is_round_over(now, is_idle) {
+        if !self.is_round_over(now, held_count == 0 && self.is_empty()) {
             return;
         }
         let next_round = Round { started_at: now, peak: self.open, ..Round::default() };
         let round = mem::replace(&mut self.round, next_round);
-        let previous_rate = self.path.rate;
-        let previous_latency = self.path.latency;
         self.path.round_trip = round_trip;
         self.path.end_round(&round, self.rate_of(&round, now), conflict_count);
-        let has_gained_rate = self.path.rate.cost() > previous_rate.cost() * RATE_GAIN_MIN;
-        if self.is_starting() && round.was_full && !has_gained_rate {
-            self.phase = Phase::Probing;
-        }
         // The calls from before a drain say nothing about its effect.
         if round.slow.count == 0 && round.drained.count > 0 {
             return;
         }
         self.measure_latency(now, &round);
+        let (latency, allowed_latency) = (self.path.latency, self.allowed_latency);
+        let elapsed = now.since(round.started_at);
+        if latency > allowed_latency {
+            self.path.lower_capacity(&round, elapsed, self.open);
+        }
+        self.choose_phase(&round, elapsed, held_count);
 
-        let latency = self.path.latency;
-        let allowed_latency = self.allowed_latency.max(self.path.disk_latency());
-        // A load that is not held back may use more of its timeout.
-        let has_queue = round.was_full
-            || self.path.has_conflicts
-            || latency > allowed_latency.max(self.path.usable_timeout());
-        if !has_queue {
-            self.limit = self.limit.max(self.path.work_for(self.reserved_time()));
-        } else if latency > allowed_latency {
-            self.has_been_late = true;
-            if self.exceeds_minimum(round.peak) {
-                self.begin_drain(now, &round, allowed_latency);
-            }
-        } else if round.was_full {
+        if latency <= allowed_latency && round.was_full {
             // Slightly too much, so that a drain follows and corrects a base that is too high.
             let step = self.path.work_for(allowed_latency - latency + allowed_latency / 8);
-            // If the last step gained rate and cost no latency, the base is too low.
-            let has_spare_capacity = has_gained_rate && latency < previous_latency * 33 / 32;
-            let half = self.limit.min(round.peak) * 0.5;
-            self.grow_by(if has_spare_capacity { step.max(half) } else { step });
+            // The latency shows a step only a round later, so whole steps would overshoot under overload.
+            let step = if self.is_lenient() { step } else { step * 0.5 };
+            self.limit = self.limit.max(self.minimum()) + step;
+        } else if latency > allowed_latency && !self.is_lenient() {
+            self.has_been_late = true;
+            if self.exceeds_minimum(round.peak) {
+                self.begin_drain(now, &round);
+            }
         }
-        if latency > allowed_latency {
-            // Unless it has stalled, the path carries less than the reserve assumes.
-            let elapsed = now.since(round.started_at);
-            let reserve_for = |work: Work, time| work * self.reserved_time().div_duration_f64(time);
-            let carried = reserve_for(round.completed, elapsed.saturating_sub(round.longest_stall));
-            // A slow batch in the application looks like a stall, but leaves no calls open.
-            self.cut_to(carried.min(reserve_for(round.completed + self.open, elapsed)), &round);
-        }
+    }
+
+    /// Leaves the lenient phase on evidence of overload, and returns when nothing is held back.
+    fn choose_phase(&mut self, round: &Round, elapsed: Duration, held_count: usize) {
+        // A call that was rejected early would otherwise still be waiting.
+        let rejected = round.rejected_count as f64 * self.time_needed().div_duration_f64(elapsed);
+        let demand = self.open.calls + held_count as f64 + rejected;
+        let is_too_much = demand > self.path.capacity.calls * self.path.timeout.as_secs_f64();
+        self.is_overloaded =
+            round.late_count > 0 || is_too_much && (rejected > 0.0 || !self.is_lenient());
+        let is_tight = self.is_overloaded
+            || self.path.has_conflicts && demand > LIMIT_MIN.calls
+            || round.was_full && !self.is_lenient();
+        self.phase = if is_tight { Phase::Probing } else { Phase::Lenient };
     }
 
     fn is_round_over(&self, now: Time, is_idle: bool) -> bool {
@@ -363,18 +367,14 @@ impl Window {
             && (self.path.timeout.is_zero() || slow.get() <= self.path.latency_max())
     }
 
-    /// Calls that complete together were worked on before their round began. If the round's rate is
-    /// too high for that reason, it is measured over the life of its oldest call, as in BBR.
+    /// Calls that complete together were worked on before their round began. So the rate is measured
+    /// over the life of the oldest call, as in BBR.
     fn rate_of(&self, round: &Round, now: Time) -> Work {
-        let rate_since = |since: Time, work: Work| work * now.since(since).as_secs_f64().recip();
-        let rate = rate_since(round.started_at, round.completed);
-        let oldest_call =
-            round.oldest_call.filter(|(admitted_at, _)| *admitted_at < round.started_at);
-        let lasting_rate = oldest_call.map_or(rate, |(admitted_at, completed_before)| {
-            rate_since(admitted_at, self.completed - completed_before)
-        });
-        let is_inflated = rate.cost() > lasting_rate.cost() * RATE_GAIN_MIN;
-        if is_inflated { lasting_rate } else { rate }
+        let (since, work) = match round.oldest_call {
+            Some((at, before)) if at < round.started_at => (at, self.completed - before),
+            _ => (round.started_at, round.completed),
+        };
+        work * now.since(since).as_secs_f64().recip()
     }
 
     /// Takes the latency from `round`, and the base too if the round had no queue of this window.
@@ -401,11 +401,13 @@ impl Window {
         self.path.lowest_latency.add(now, latency);
         self.has_seen_queue |= latency > self.path.lowest_latency.get() * 5 / 4;
         let was_too_slow = latency > self.allowed_latency;
-        if drain.is_some() || !self.exceeds_minimum(round.peak) {
+        // Allowing the latency of late calls would keep all calls late.
+        let is_late = 2 * round.late_count > round.slow.count;
+        if !is_late && (drain.is_some() || !self.exceeds_minimum(round.peak)) {
             // This is the base. A lost packet delays the calls behind it by a round trip, which is no queue.
             self.allowed_latency = latency * 3 / 2 + allowance / 2 + self.path.round_trip;
         }
-        let allowed_max = self.path.allowed_max(self.is_shared());
+        let allowed_max = self.path.allowed_max(self.sharer_count() > 1);
         self.allowed_latency = self.allowed_latency.min(allowed_max).max(allowance);
         if let Some(drain) = drain.filter(|_| was_too_slow && latency <= self.allowed_latency) {
             // The path is slow, not full. But the earlier limit may have been far too high for it.
@@ -415,19 +417,19 @@ impl Window {
     }
 
     /// Cuts the limit so far that the next round shows the base.
-    fn begin_drain(&mut self, now: Time, round: &Round, allowed_latency: Duration) {
-        let path = &self.path;
+    fn begin_drain(&mut self, now: Time, round: &Round) {
+        let (path, allowed_latency) = (&self.path, self.allowed_latency);
         let (previous_limit, previous_latency) = (self.limit, path.latency);
         self.phase = Phase::Draining(Drain { started_at: now, previous_limit, previous_latency });
         let without_loss = allowed_latency - path.round_trip.min(allowed_latency / 2);
         // Less than the base empties the queue. Far less would leave a long link idle.
         let base = path.lowest_latency.get().min(allowed_latency).min(3 * path.round_trip);
-        self.cut_to(path.work_for((without_loss / 2).max(base * 3 / 4)), round);
-    }
-
-    /// How much of the present load the window keeps room for, in case the path stalls.
-    fn reserved_time(&self) -> Duration {
-        self.path.latency.min(self.allowed_latency) + self.path.usable_timeout().min(RESERVE_MAX)
+        let mut limit = path.work_for((without_loss / 2).max(base * 3 / 4));
+        // A few bytes have not caused the delay, so their limit stays.
+        if round.peak.bytes < self.minimum().bytes {
+            limit.bytes = self.limit.bytes;
+        }
+        self.limit = self.limit.min(limit);
     }
 
     /// When the open calls count as stuck. They may all wait for one shard or lock that other calls

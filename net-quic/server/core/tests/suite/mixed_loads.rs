@@ -315,7 +315,7 @@ fn admission_does_no_harm<A: Runnable>(
 /// **A burst leaves no trace:** after a burst of any class, a steady load regains its rate and its latency.
 fn a_burst_leaves_no_trace<A: Runnable>(options: fn(u16) -> A::Options, has_groups: bool) {
     let mut failure_count = 0;
-    for seed in seeds("MIXED_SEEDS", &[HOT_READERS_SEED]) {
+    for seed in seeds("MIXED_SEEDS", &[HOT_READERS_SEED, LARGE_HOT_VALUE_SEED]) {
         let result = Simulation::new(seed).check(async move |world| {
             let conditions = Conditions::draw(&world);
             let mut steady = Class::draw(&world, &conditions, 0.2);
@@ -342,8 +342,15 @@ fn a_burst_leaves_no_trace<A: Runnable>(options: fn(u16) -> A::Options, has_grou
             if burst.has_hot_key {
                 // Reads of the burst's large value would be a heavier load than that before it.
                 sleep(2 * SECOND).await;
-                let small_write =
-                    Class { caller_count: 1, value_bytes: 16, is_read: false, ..steady };
+                // Each group has its own hot key.
+                let caller_count = cluster.groups.len() as u32;
+                let small_write = Class {
+                    caller_count,
+                    value_bytes: 16,
+                    is_read: false,
+                    is_periodic: true,
+                    ..steady
+                };
                 let sessions = cluster.connect(&small_write).await;
                 let once = Instant::now()..Instant::now() + MILLISECOND;
                 cluster.call((2, small_write), sessions, once).join_all().await;
@@ -362,11 +369,14 @@ fn a_burst_leaves_no_trace<A: Runnable>(options: fn(u16) -> A::Options, has_grou
     assert_eq!(failure_count, 0);
 }
 
-/// Seeds that have found a bug: readers of a key beside its writers; reads beside an import; and small
-/// writes beside large ones. Transactions get a light load, which they serve without admission.
+/// Seeds that have found a bug: readers of a key beside its writers; a large value in that key; reads beside
+/// an import; small writes beside large ones; and a queue that takes half the timeout.
+/// Transactions also get a light load, which they serve without admission.
 const HOT_READERS_SEED: u64 = 9;
+const LARGE_HOT_VALUE_SEED: u64 = 70_185;
 const IMPORT_SEED: u64 = 26;
 const SMALL_WRITES_SEED: u64 = 37;
+const LONG_QUEUE_SEED: u64 = 70_124;
 const LIGHT_LOAD_SEED: u64 = 6;
 
 macro_rules! mixed_load_tests {
@@ -391,7 +401,7 @@ macro_rules! mixed_load_tests {
 
 mixed_load_tests! {
     in_paxos: Paxos, |_| Default::default(), false, [IMPORT_SEED];
-    in_multipaxos: MultiPaxos, |_| Default::default(), false, [IMPORT_SEED];
+    in_multipaxos: MultiPaxos, |_| Default::default(), false, [IMPORT_SEED, LONG_QUEUE_SEED];
     in_raft: Raft, |_| Default::default(), false, [IMPORT_SEED, SMALL_WRITES_SEED];
     in_twophase: TwoPhase, |_| Default::default(), false, [LIGHT_LOAD_SEED];
     // Classic mode assumes bounded delays, which a full link does not have.
