@@ -279,9 +279,9 @@ impl<A: Algorithm> ServiceRunner<A> {
         });
     }
 
-    /// Passes a call to the service, and charges it to the window of `admission[queue_index]`.
+    /// Passes a call to the service, and charges it to `admission` with the given index and deadline.
     #[inline]
-    fn handle_call(&mut self, now: Time, queued_call: QueuedCall, queue_index: Option<usize>) {
+    fn handle_call(&mut self, now: Time, queued_call: QueuedCall, charge: Option<(usize, Time)>) {
         let reports = self.calls.reports();
         if (reports.is_full() || !reports.budget().try_admit(queued_call.call.body.len()))
             && !is_served_without_space::<A>(&*self.service, &queued_call, reports)
@@ -312,8 +312,8 @@ impl<A: Algorithm> ServiceRunner<A> {
         }
         self.open_call_count += 1;
         self.counters.calls.add(1);
-        if let Some((queue_index, deadline)) = queue_index.zip(queued_call.options.deadline) {
-            let (call, deadline) = (&queued_call.call, self.clock.time_of(deadline));
+        if let Some((queue_index, deadline)) = charge {
+            let call = &queued_call.call;
             self.admission[queue_index].on_admitted(now, call.id, call.body.len(), deadline);
         }
         if let Some(request) = queued_call.manage_request {
@@ -453,9 +453,8 @@ impl<A: Algorithm> ServiceRunner<A> {
         let on_completed = |completion: CompletedCall| {
             *open_call_count -= 1;
             if let Some(now) = admission_time {
-                for queue in admission.iter_mut() {
-                    queue.on_ended(now, completion.id, completion.has_result);
-                }
+                let CompletedCall { id, has_result, .. } = completion;
+                admission.iter_mut().find_map(|queue| queue.on_ended(now, id, has_result));
             }
             if let Some(accepted_at) = completion.accepted_at {
                 let now = *now.get_or_insert_with(|| clock.now());

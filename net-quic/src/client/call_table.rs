@@ -175,7 +175,8 @@ impl CallTable {
                 // make every response late. The estimate may be wrong, so it rejects no call that has
                 // waited for less than a fifth of its timeout.
                 let time_left = deadline - now;
-                if now <= deadline && time_left >= time_needed.min(4 * (now - queued_at)) {
+                let has_time = time_left >= time_needed || time_left >= 4 * (now - queued_at);
+                if now <= deadline && has_time {
                     self.timed_call.get_or_insert((id, now));
                     return Some((id, request, time_left));
                 }

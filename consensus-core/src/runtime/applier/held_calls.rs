@@ -34,7 +34,7 @@ impl<A: Algorithm> ServiceRunner<A> {
             || self.calls.reports().is_full()
             || self.service.is_repair(&queued_call.call)
         {
-            return self.handle_call(now, queued_call, Some(queue_index));
+            return self.handle_call(now, queued_call, Some((queue_index, deadline)));
         }
         let held_bytes: usize = self.admission.iter().map(CallQueue::held_bytes).sum();
         let is_full = self.open_call_count + self.held_count() >= self.calls.open_limit()
@@ -69,7 +69,8 @@ impl<A: Algorithm> ServiceRunner<A> {
                 let Some(queued_call) = self.admission[queue_index].next_call(now) else {
                     break;
                 };
-                self.handle_call(now, queued_call, Some(queue_index));
+                let deadline = queued_call.options.deadline.map(|at| self.clock.time_of(at));
+                self.handle_call(now, queued_call, Some(queue_index).zip(deadline));
             }
         }
     }
