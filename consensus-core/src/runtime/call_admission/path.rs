@@ -53,7 +53,8 @@ pub(super) struct Round {
     pub(super) slow: Mean,
     /// The same for the calls that were admitted before the current drain. These are not in `slow`.
     pub(super) drained: Mean,
-    /// The most that was open.
+    /// What was open at the start, and the most since.
+    pub(super) initial: Work,
     pub(super) peak: Work,
     pub(super) was_full: bool,
     pub(super) rejected_count: usize,

@@ -391,6 +391,22 @@ fn a_window_that_has_carried_small_calls_admits_few_large_ones() {
 }
 
 #[test]
+fn patient_calls_start_in_bursts_of_two_seconds() {
+    let mut admission = CallQueue::new(Arc::default());
+    let now = Time::ZERO + 100 * MS;
+    (0..20).for_each(|id| admission.on_admitted(Time::ZERO, CallId(id), 0, now + SECOND));
+    (0..20).for_each(|id| _ = admission.on_ended(now, CallId(id), true));
+    admission.on_batch_ended(now, 0, MS);
+    let deadline = now + 60 * SECOND;
+    let is_admitted = |id: &u64| {
+        let verdict = admission.judge(now, &call_of(0), deadline);
+        admission.on_admitted(now, CallId(*id), 0, deadline);
+        verdict == Verdict::Admit
+    };
+    assert_eq!((0..).take_while(is_admitted).count(), 400);
+}
+
+#[test]
 fn small_calls_do_not_wait_for_the_bytes_of_large_ones() {
     let admitted_count = |body_bytes| {
         let mut admission = CallQueue::new(Arc::default());

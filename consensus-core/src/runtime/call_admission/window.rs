@@ -28,6 +28,9 @@ const LIMIT_MIN: Work = Work { calls: 128.0, bytes: 32_768.0 };
 const OPEN_CALLS_MIN: usize = 4;
 /// Under overload, a longer timeout justifies no longer queue. Its call can wait outside, where it delays no other.
 const TIMEOUT_MAX: Duration = Duration::from_secs(5);
+/// The most that a lenient window's queue grows in one round. Transactions that start together end
+/// together, so nothing would complete for that long.
+const BURST_SECONDS_MAX: f64 = 2.0;
 /// The resolution of the runtime's timers.
 const GAP_MIN: Duration = Duration::from_millis(1);
 
@@ -96,8 +99,11 @@ impl Window {
     pub(super) fn has_room(&self, deadline: Time) -> bool {
         let mut limit = self.limit;
         if self.is_lenient() {
-            limit =
-                limit.max(self.path.capacity * deadline.since(self.last_progress_at).as_secs_f64());
+            // A call that has waited gets no less room, or a window that is still growing would starve it.
+            let time = deadline.since(self.last_progress_at).max(self.path.timeout);
+            let fitting = self.path.capacity * time.as_secs_f64();
+            let burst_end = self.round.initial + self.path.capacity * BURST_SECONDS_MAX;
+            limit = limit.max(fitting.min(burst_end));
         }
         self.open.is_below(limit)
             || self.may_exceed_limit
@@ -295,21 +301,15 @@ impl Window {
             && self.last_result_at.is_none_or(|at| now.since(at) >= self.allowed_latency)
     }
 
-    /// Reconsiders the limit if a round is over. To be called after a batch of completions.
-    pub(super) fn adjust(
-        &mut self,
-        now: Time,
-        held_count: usize,
-        conflict_count: u64,
-        round_trip: Duration,
-    ) {
-        if !self.is_round_over(now, held_count == 0 && self.is_empty()) {
+    /// Reconsiders the limit if a round is over. Takes the number of `held` calls, and the total of `conflicts`.
+    pub(super) fn adjust(&mut self, now: Time, held: usize, conflicts: u64, round_trip: Duration) {
+        if !self.is_round_over(now, held == 0 && self.is_empty()) {
             return;
         }
-        let next_round = Round { started_at: now, peak: self.open, ..Round::default() };
-        let round = mem::replace(&mut self.round, next_round);
+        let round = mem::take(&mut self.round);
+        (self.round.started_at, self.round.initial, self.round.peak) = (now, self.open, self.open);
         self.path.round_trip = round_trip;
-        self.path.end_round(&round, self.rate_of(&round, now), conflict_count);
+        self.path.end_round(&round, self.rate_of(&round, now), conflicts);
         // The calls from before a drain say nothing about its effect.
         if round.slow.count == 0 && round.drained.count > 0 {
             return;
@@ -320,13 +320,13 @@ impl Window {
         if latency > allowed_latency {
             self.path.lower_capacity(&round, elapsed, self.open);
         }
-        self.choose_phase(&round, elapsed, held_count);
+        self.choose_phase(&round, elapsed, held);
 
         if latency <= allowed_latency && round.was_full {
             // Slightly too much, so that a drain follows and corrects a base that is too high.
             let step = self.path.work_for(allowed_latency - latency + allowed_latency / 8);
             // The latency shows a step only a round later, so whole steps would overshoot under overload.
-            let step = if self.is_lenient() { step } else { step * 0.5 };
+            let step = if self.is_overloaded { step * 0.5 } else { step };
             self.limit = self.limit.max(self.minimum()) + step;
         } else if latency > allowed_latency && !self.is_lenient() {
             self.has_been_late = true;
