@@ -123,7 +123,7 @@ impl Path {
             return self.latency_max();
         }
         // The lowest latency may be that of the simplest call, while a transaction takes many round trips.
-        let latency_max = self.latency_max().max(self.timeout.min(8 * self.round_trip));
+        let latency_max = self.latency_max().max((self.latency * 5 / 4).min(8 * self.round_trip));
         // The work of aborted calls outlasts a drain and inflates the base, so each queue would justify a
         // longer one. A lost packet at most doubles the latency.
         if self.has_conflicts {

@@ -500,6 +500,13 @@ fn a_quiet_source_is_served_beside_an_overload() {
 }
 
 #[test]
+fn a_timeout_of_a_few_round_trips_leaves_no_room_for_a_queue() {
+    let path = Path { delay: 70 * MS, round_trip: 40 * MS, ..FULL_LINK };
+    let outcome = run(&[Source { callers: 300, timeout: 200 * MS, path }], 4_000)[0];
+    assert!(outcome.in_time >= 4_250 && outcome.latency_max <= 170 * MS, "{outcome:?}");
+}
+
+#[test]
 fn an_impatient_source_is_served_beside_a_patient_one() {
     let patient = Source { callers: 2_000, timeout: 30 * SECOND, path: FULL_LINK };
     let outcomes = run(&[patient, Source { callers: 1, timeout: SECOND, ..patient }], 256);
