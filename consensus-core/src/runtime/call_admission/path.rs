@@ -10,8 +10,7 @@ use core::{mem, time::Duration};
 /// The latency that is allowed on any path. It fills any batch, and is far below the timeouts of
 /// callers, and below the 100 ms after which protocols resend.
 pub(super) const LATENCY_ALLOWED_MIN: Duration = Duration::from_millis(50);
-/// A shorter round would measure the rate of a single batch. The latency of one round is allowed
-/// until there is a measurement, and with any timeout.
+/// A shorter round would measure the rate of a single batch. This latency is allowed with any timeout.
 pub(super) const ROUND_MIN: Duration = Duration::from_millis(100);
 /// A call that is faster has met no queue. It may also have missed the bottleneck, so it does not
 /// count in the latency.
@@ -93,7 +92,10 @@ impl Path {
         // If even the mean call was late, the earlier rate was that of cheaper calls.
         let is_late = round.slow.get().max(round.drained.get()) > self.timeout * 3 / 4;
         self.rate = if is_late { rate } else { rate.max(self.rate * RATE_DECAY) };
-        self.capacity = self.capacity.max(self.rate);
+        // Aborts that took no time say nothing about what the path carries.
+        let prompt = round.completed.calls - f64::from(round.slow.count + round.drained.count);
+        let free_share = prompt.min(new_conflicts as f64) / round.completed.calls;
+        self.capacity = self.capacity.max(self.rate * (1.0 - free_share));
     }
 
     /// A round with a queue shows all that the path can carry. A stall completes little too, but it
