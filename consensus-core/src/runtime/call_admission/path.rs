@@ -124,7 +124,8 @@ impl Path {
         if is_shared {
             return self.latency_max();
         }
-        // The lowest latency may be that of the simplest call, while a transaction takes many round trips.
+        // The lowest latency may be that of the simplest call, while a transaction takes up to about
+        // eight round trips. As in `latency_max`, a quarter is added for noise.
         let latency_max = self.latency_max().max((self.latency * 5 / 4).min(8 * self.round_trip));
         // The work of aborted calls outlasts a drain and inflates the base, so each queue would justify a
         // longer one. A lost packet at most doubles the latency.

@@ -156,10 +156,6 @@ impl Window {
         matches!(self.phase, Phase::Lenient)
     }
 
-    const fn drain(&self) -> Option<Drain> {
-        if let Phase::Draining(drain) = self.phase { Some(drain) } else { None }
-    }
-
     /// How long to pause, if a quarter of the window has been admitted since `earlier` was open.
     /// A whole window would travel as one message and complete at once, and the link would be idle
     /// during every round trip.
@@ -219,7 +215,7 @@ impl Window {
         Charge { admitted_at: now, deadline, work, completed_before: self.completed }
     }
 
-    /// Notes a call for which `time` was not enough. Returns whether a short queue would have saved it.
+    /// Notes a call for which `time` was too short. Returns whether a short queue would clearly have saved it.
     pub(super) fn on_missed(&mut self, time: Duration) -> bool {
         let is_avoidable = time >= self.allowed_latency * 3 / 2;
         if is_avoidable && self.is_lenient() {
@@ -265,7 +261,7 @@ impl Window {
                 && self.round.slow.count == 0
                 && self.round.drained.count == 0;
         }
-        if self.drain().is_some_and(|drain| admitted_at < drain.started_at) {
+        if matches!(self.phase, Phase::Draining(drain) if admitted_at < drain.started_at) {
             self.round.drained.add(latency);
             return false;
         }
@@ -341,13 +337,14 @@ impl Window {
         // A call that was rejected early would otherwise still be waiting.
         let rejected = round.rejected_count as f64 * self.time_needed().div_duration_f64(elapsed);
         let demand = self.open.calls + held_count as f64 + rejected;
-        let is_too_much = demand > self.path.capacity.calls * self.path.timeout.as_secs_f64();
-        self.is_overloaded =
-            round.late_count > 0 || is_too_much && (rejected > 0.0 || !self.is_lenient());
-        let is_tight = self.is_overloaded
-            || self.path.has_conflicts && demand > LIMIT_MIN.calls
-            || round.was_full && !self.is_lenient();
-        self.phase = if is_tight { Phase::Probing } else { Phase::Lenient };
+        let fitting = self.path.capacity.calls * self.path.timeout.as_secs_f64();
+        // A lenient window may not have measured all its capacity yet, so it waits for a rejection.
+        let exceeds_capacity = demand > fitting && (rejected > 0.0 || !self.is_lenient());
+        self.is_overloaded = round.late_count > 0 || exceeds_capacity;
+        let is_contended = self.path.has_conflicts && demand > LIMIT_MIN.calls;
+        let is_still_full = round.was_full && !self.is_lenient();
+        let needs_short_queue = self.is_overloaded || is_contended || is_still_full;
+        self.phase = if needs_short_queue { Phase::Probing } else { Phase::Lenient };
     }
 
     fn is_round_over(&self, now: Time, is_idle: bool) -> bool {
@@ -382,7 +379,7 @@ impl Window {
         let allowance = if self.path.has_conflicts { PROMPT_LATENCY } else { LATENCY_ALLOWED_MIN };
         let latency = round.slow.get();
         self.path.latency = latency;
-        let drain = self.drain();
+        let drain = if let Phase::Draining(drain) = self.phase { Some(drain) } else { None };
         if drain.is_some() {
             self.phase = Phase::Probing;
         }
