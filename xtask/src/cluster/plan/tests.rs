@@ -1,6 +1,10 @@
-use super::*;
-use crate::flags::{Arguments, Command};
+use super::{checks::check_membership_faults, *};
+use crate::{
+    algorithms::Catalogue,
+    flags::{Arguments, Command},
+};
 use clap::Parser as _;
+use consensus_core::Contract;
 
 fn parse_flags(line: &str) -> ClusterFlags {
     let args = ["xtask", "cluster"].into_iter().chain(line.split_whitespace());
