@@ -156,7 +156,10 @@ pub(super) fn build_run_report(
             counts.timeouts + counts.done
         ));
     }
-    if let Some((target_rate, achieved_rate)) = rate_shortfall.filter(|_| !is_fault_free) {
+    // More than the target finishes if the warm-up has left a queue.
+    let fault_shortfall =
+        rate_shortfall.filter(|(target, achieved)| !is_fault_free && achieved < target);
+    if let Some((target_rate, achieved_rate)) = fault_shortfall {
         verdict.reasons.push(format!(
             "rate: {achieved_rate:.0} of {target_rate:.0} operations per second finished, because of the faults or an overloaded system"
         ));
