@@ -52,6 +52,8 @@ pub(super) struct Round {
     pub(super) slow: Mean,
     /// The same for the calls that were admitted before the current drain. These are not in `slow`.
     pub(super) drained: Mean,
+    /// The time from admission to deadline of the completed calls.
+    pub(super) timeout: Mean,
     /// What was open at the start, and the most since.
     pub(super) initial: Work,
     pub(super) peak: Work,

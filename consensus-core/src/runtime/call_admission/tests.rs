@@ -17,6 +17,8 @@ const SECOND: Duration = Duration::from_secs(1);
 struct Path {
     /// The time that a call occupies the bottleneck.
     work: Duration,
+    /// What each second adds to `work`, as when losses shrink a congestion window.
+    slowdown: Duration,
     delay: Duration,
     /// Calls complete together at this interval, like those that share a sync.
     batch_interval: Duration,
@@ -37,6 +39,7 @@ struct Path {
 
 const INSTANT: Path = Path {
     work: Duration::ZERO,
+    slowdown: Duration::ZERO,
     delay: Duration::ZERO,
     batch_interval: MS,
     stall: Duration::ZERO,
@@ -149,7 +152,8 @@ fn simulate(
             };
             let deadline = started_at + sources[source_of[id.0 as usize]].timeout;
             admission.on_admitted(now, id, body_bytes, deadline);
-            busy_until = busy_until.max(now) + work;
+            let added_work = path.slowdown.mul_f64(now.since(Time::ZERO).as_secs_f64());
+            busy_until = busy_until.max(now) + work + added_work;
             let done_at = if work.is_zero() { now } else { busy_until };
             started_count += u32::from(path.has_unequal_calls);
             let slow_start_left = path.slow_start.saturating_sub(now.since(Time::ZERO));
@@ -287,6 +291,14 @@ fn conflicts_do_not_throttle_a_link_that_has_become_longer() {
         let unthrottled = 480 * 10_000 / delay.as_millis() as u32;
         assert!(outcome.in_time >= unthrottled / 10 * 9, "{unthrottled}: {outcome:?}");
     }
+}
+
+#[test]
+fn a_falling_capacity_does_not_make_the_whole_queue_late() {
+    let path = Path { work: MS / 4, slowdown: MS / 4, delay: 160 * MS, ..INSTANT };
+    let source = Source { callers: 1_000, timeout: 2_600 * MS, path };
+    let outcome = run_groups(1, 16, &[source], 256, usize::MAX)[0];
+    assert!(outcome.late < 100, "{outcome:?}");
 }
 
 #[test]

@@ -3,8 +3,8 @@
 //! While calls meet their deadlines, the window is *lenient*: it admits whatever the path's capacity
 //! can finish in time. A stall, a burst or a long queue of patient callers is no overload.
 //!
-//! Once calls miss them, the window keeps the queue short, until no call waits any more. As in TCP Vegas,
-//! the signal is the latency above the [base](super::path). The window measures the base the way
+//! Once calls miss them or come close, the window keeps the queue short, until no call waits any more. As in
+//! TCP Vegas, the signal is the latency above the [base](super::path). The window measures the base the way
 //! BBR does: when the latency is too high, it drains its own queue, and takes the latency that remains.
 //!
 //! A transaction holds its locks while it queues, so a queue also multiplies the conflicts, whose
@@ -200,8 +200,7 @@ impl Window {
 
     pub(super) fn admit(&mut self, now: Time, work: Work, deadline: Time) -> Charge {
         if self.is_idle(now) {
-            self.has_seen_queue = false;
-            self.phase = Phase::Lenient;
+            (self.phase, self.has_seen_queue) = (Phase::Lenient, false);
             // An idle time would lower the measured rate.
             self.round = Round { started_at: now, ..Round::default() };
         }
@@ -243,6 +242,7 @@ impl Window {
         self.completed = self.completed + work;
         let round = &mut self.round;
         round.completed = round.completed + work;
+        round.timeout.add(charge.deadline.since(admitted_at));
         if round.oldest_call.is_none_or(|(oldest_at, _)| admitted_at < oldest_at) {
             round.oldest_call = Some((admitted_at, charge.completed_before));
         }
@@ -310,13 +310,17 @@ impl Window {
         if round.slow.count == 0 && round.drained.count > 0 {
             return;
         }
+        let (previous_latency, elapsed) = (self.path.latency, now.since(round.started_at));
         self.measure_latency(now, &round);
         let (latency, allowed_latency) = (self.path.latency, self.allowed_latency);
-        let elapsed = now.since(round.started_at);
         if latency > allowed_latency {
             self.path.lower_capacity(&round, elapsed, self.open);
         }
-        self.choose_phase(&round, elapsed, held);
+        // If the capacity is falling, the whole queue is lost by the time that its first call is late.
+        // So calls must not use most of their time, unless a stall has slowed only this round.
+        let is_risky = latency > allowed_latency.max(round.timeout.get() * 3 / 5)
+            && previous_latency > round.timeout.get() * 2 / 5;
+        self.choose_phase(&round, elapsed, held, is_risky);
 
         if latency <= allowed_latency && round.was_full {
             // Slightly too much, so that a drain follows and corrects a base that is too high.
@@ -333,17 +337,17 @@ impl Window {
     }
 
     /// Leaves the lenient phase on evidence of overload, and returns when nothing is held back.
-    fn choose_phase(&mut self, round: &Round, elapsed: Duration, held_count: usize) {
+    fn choose_phase(&mut self, round: &Round, elapsed: Duration, held: usize, is_risky: bool) {
         // A call that was rejected early would otherwise still be waiting.
         let rejected = round.rejected_count as f64 * self.time_needed().div_duration_f64(elapsed);
-        let demand = self.open.calls + held_count as f64 + rejected;
+        let demand = self.open.calls + held as f64 + rejected;
         let fitting = self.path.capacity.calls * self.path.timeout.as_secs_f64();
         // A lenient window may not have measured all its capacity yet, so it waits for a rejection.
         let exceeds_capacity = demand > fitting && (rejected > 0.0 || !self.is_lenient());
         self.is_overloaded = round.late_count > 0 || exceeds_capacity;
         let is_contended = self.path.has_conflicts && demand > LIMIT_MIN.calls;
         let is_still_full = round.was_full && !self.is_lenient();
-        let needs_short_queue = self.is_overloaded || is_contended || is_still_full;
+        let needs_short_queue = self.is_overloaded || is_risky || is_contended || is_still_full;
         self.phase = if needs_short_queue { Phase::Probing } else { Phase::Lenient };
     }
 
@@ -380,9 +384,6 @@ impl Window {
         let latency = round.slow.get();
         self.path.latency = latency;
         let drain = if let Phase::Draining(drain) = self.phase { Some(drain) } else { None };
-        if drain.is_some() {
-            self.phase = Phase::Probing;
-        }
         if latency.is_zero() {
             self.allowed_latency = allowance;
             return;
