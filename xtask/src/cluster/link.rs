@@ -46,6 +46,9 @@ impl Links {
                 add_delays(&mut commands_by_node, regions.insert(Regions::aws5()))
                     .map_err(|reason| invalid_link_error(format!("planet aws5 {reason}")))?;
             } else if LINK_KEYS.contains(&key) {
+                if value.is_empty() {
+                    return Err(invalid_link_error(format!("`{key}=` needs a value")));
+                }
                 for commands in &mut commands_by_node {
                     commands.push(format!("{key} {value}"));
                 }
@@ -235,6 +238,7 @@ mod tests {
             ("planet=mars", 3, "planet `mars`"),
             ("cut=2", 3, "`cut=2` is not one of"),
             ("delay", 3, "invalid --link 'delay'"),
+            ("uplink=", 3, "`uplink=` needs a value"),
             ("delay=soon", 3, "soon"),
             ("bandwidth=100", 3, "such as 100Mbit"),
             ("uplink=10MB", 3, "such as 100Mbit"),

@@ -95,7 +95,7 @@ fn parse_line(line: &str, resolve: Resolver) -> Result<Vec<Spec>, String> {
         let mut words = item.split_whitespace();
         if items.len() > 1 && item.contains(char::is_whitespace) {
             return Err(format!(
-                "`{item}`: separate machines with commas; one with settings needs its own line in a file"
+                "`{item}`: commas separate machines; give one with settings its own line in a file, without commas"
             ));
         }
         hosts.push(parse_host(words.next().unwrap_or_default(), words, resolve)?);
@@ -299,7 +299,8 @@ mod tests {
             ("10.0.0.1\ndb9", "line 2: no address is known for `db9`"),
             ("10.0.0.1\nhere", "`here` is 127.0.1.1 here, where 10.0.0.1"),
             ("10.0.0.256", "neither an IP address nor a host name"),
-            ("10.0.0.1,10.0.0.2 folder=/a", "needs its own line"),
+            ("10.0.0.1,10.0.0.2 folder=/a", "commas separate machines"),
+            ("10.0.0.1 folder=/a,b", "commas separate machines"),
             ("db1\nClients = 10.0.0.8, 10.0.0.9", "line 2: write clients=10.0.0.9 if"),
             ("0.0.0.0", "not the address of a single machine"),
             ("10.0.0.1:7001", "write 10.0.0.1"),
