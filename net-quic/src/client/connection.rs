@@ -457,6 +457,11 @@ impl ClientConnection {
                                 None => continue,
                             }
                         }
+                        ClientResponse::Unknown { id } => {
+                            // A node gives up a late response, even after some of its parts.
+                            assembler.forget(id);
+                            ClientResponse::Unknown { id }
+                        }
                         complete_response => complete_response,
                     };
                     responses.push(response);

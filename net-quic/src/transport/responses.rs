@@ -1,18 +1,25 @@
 //! Responses to a client. Small ones are sent whole; large ones are split into parts and
 //! interleaved with the rest.
+//!
+//! If the link is too slow for them, responses wait here and not in the stream, so that those whose
+//! callers have left can be dropped. They would otherwise make all later ones late too.
 
 use crate::transport::call::ClientResponse;
 use crate::transport::frame::PREFIX_BYTES;
 use bytes::Bytes;
 use consensus_core::Wire;
-use quinn::SendStream;
-use std::collections::VecDeque;
+use quinn::{Connection, SendStream};
+use std::{collections::VecDeque, future::poll_fn, pin::Pin};
+use tokio::time::Instant;
 
 /// The server stops reading from a connection while this many response bytes are unwritten.
 const PENDING_BYTES_MAX: usize = 1 << 20;
-/// The same limit for responses that are sent in parts. It is higher because they do not block
-/// other responses.
+/// The same limit for waiting responses. It is higher because they do not block other responses.
 const PENDING_LARGE_BYTES_MAX: usize = 64 << 20;
+/// While this many bytes are unwritten, large responses wait.
+const BATCH_BYTES: usize = 64 << 10;
+/// Smaller responses never wait, because dropping them would save little.
+const SMALL_BYTES: usize = 1 << 10;
 /// Larger responses are sent in parts of this size.
 const PART_BYTES: usize = 256 << 10;
 /// Upper bound on a part's encoding overhead.
@@ -23,20 +30,41 @@ pub(crate) const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// The responses of one connection.
 pub(crate) struct ResponseWriter {
     stream: SendStream,
+    connection: Connection,
+    send_window_max: u64,
     queue: ResponseQueue,
 }
 
 impl ResponseWriter {
-    pub(crate) fn new(stream: SendStream, frame_bytes_max: u32, supports_parts: bool) -> Self {
-        Self { stream, queue: ResponseQueue::new(frame_bytes_max as usize, supports_parts) }
+    pub(crate) fn new(
+        (connection, stream): (Connection, SendStream),
+        send_window_max: u64,
+        frame_bytes_max: u32,
+        supports_parts: bool,
+    ) -> Self {
+        let queue = ResponseQueue::new(frame_bytes_max as usize, supports_parts);
+        let writer = Self { stream, connection, send_window_max, queue };
+        writer.fit_send_window();
+        writer
+    }
+
+    /// Lets QUIC buffer only about two round trips, which leaves its congestion window room to double.
+    fn fit_send_window(&self) {
+        let bytes = 2 * self.connection.stats().path.cwnd + BATCH_BYTES as u64;
+        self.connection.set_send_window(bytes.min(self.send_window_max));
     }
 
     pub(crate) fn add(&mut self, response: &ClientResponse) {
-        self.queue.add(response);
+        self.queue.add(response, None);
+    }
+
+    /// Adds a response that is of no use after `deadline`.
+    pub(crate) fn add_until(&mut self, response: &ClientResponse, deadline: Option<Instant>) {
+        self.queue.add(response, deadline);
     }
 
     pub(crate) const fn has_room(&self) -> bool {
-        self.queue.buffer.len() - self.queue.written_bytes < PENDING_BYTES_MAX
+        self.queue.unwritten_bytes() < PENDING_BYTES_MAX
             && self.queue.large_response_bytes < PENDING_LARGE_BYTES_MAX
     }
 
@@ -46,15 +74,32 @@ impl ResponseWriter {
 
     /// Writes some of the queued bytes. Cancel safe.
     pub(crate) async fn write(&mut self) -> Result<(), quinn::WriteError> {
-        let queue = &mut self.queue;
-        queue.refill();
-        queue.written_bytes += self.stream.write(&queue.buffer[queue.written_bytes..]).await?;
+        self.queue.refill();
+        let write = poll_fn(|context| {
+            let unwritten = &self.queue.buffer[self.queue.written_bytes..];
+            let progress = Pin::new(&mut self.stream).poll_write(context, unwritten);
+            if progress.is_pending() {
+                // Quinn wakes this task if the window grows.
+                self.fit_send_window();
+            }
+            progress
+        });
+        self.queue.written_bytes += write.await?;
         Ok(())
     }
 
     pub(crate) const fn stream(&mut self) -> &mut SendStream {
         &mut self.stream
     }
+}
+
+/// A response that is not in the buffer yet, or only in part.
+struct LargeResponse {
+    id: u64,
+    /// The encoded bytes that remain.
+    rest: Bytes,
+    deadline: Option<Instant>,
+    has_begun: bool,
 }
 
 /// Encoded frames waiting to be written.
@@ -65,8 +110,8 @@ struct ResponseQueue {
     frame_bytes_max: usize,
     /// Whether the client's wire version supports parts.
     supports_parts: bool,
-    /// Large responses, served round-robin: the call ID and the remaining bytes.
-    large_responses: VecDeque<(u64, Bytes)>,
+    /// Their parts take turns.
+    large_responses: VecDeque<LargeResponse>,
     large_response_bytes: usize,
     /// [`RESPONSE_BYTES_MAX`], except in tests.
     response_bytes_max: usize,
@@ -89,13 +134,20 @@ impl ResponseQueue {
         self.written_bytes == self.buffer.len() && self.large_responses.is_empty()
     }
 
-    fn add(&mut self, response: &ClientResponse) {
+    const fn unwritten_bytes(&self) -> usize {
+        self.buffer.len() - self.written_bytes
+    }
+
+    fn add(&mut self, response: &ClientResponse, deadline: Option<Instant>) {
+        let must_wait = deadline.is_some()
+            && (self.unwritten_bytes() >= BATCH_BYTES || !self.large_responses.is_empty());
         let frame_start = self.buffer.len();
         self.buffer.extend_from_slice(&[0; PREFIX_BYTES]);
         response.encode(&mut self.buffer);
         let length = self.buffer.len() - frame_start - PREFIX_BYTES;
         let fits_one_frame = length <= self.frame_bytes_max;
-        if fits_one_frame && (length <= PART_BYTES || !self.supports_parts) {
+        let length_max = if must_wait { SMALL_BYTES } else { PART_BYTES };
+        if fits_one_frame && (length <= length_max || !self.supports_parts) {
             let prefix = (length as u32).to_le_bytes();
             self.buffer[frame_start..frame_start + PREFIX_BYTES].copy_from_slice(&prefix);
             return;
@@ -105,10 +157,11 @@ impl ResponseQueue {
         let id = response.id();
         if self.supports_parts && length <= self.response_bytes_max {
             self.large_response_bytes += length;
-            self.large_responses.push_back((id, encoded.into()));
+            let rest = encoded.into();
+            self.large_responses.push_back(LargeResponse { id, rest, deadline, has_begun: false });
         } else if self.supports_parts {
             let (size, limit) = (length as u64, self.response_bytes_max as u64);
-            self.add(&ClientResponse::TooLong { id, size, limit });
+            self.add(&ClientResponse::TooLong { id, size, limit }, None);
         } else if matches!(response, ClientResponse::Unknown { .. }) {
             // No response is shorter, so the call has to time out.
             tracing::debug!("no response fits an old client's frame limit: dropping it");
@@ -120,11 +173,11 @@ impl ResponseQueue {
                  responding `unknown` instead",
                 self.frame_bytes_max
             );
-            self.add(&ClientResponse::Unknown { id });
+            self.add(&ClientResponse::Unknown { id }, None);
         }
     }
 
-    /// Appends the next part once the buffer is nearly drained, so that later small responses do
+    /// Appends the next parts once the buffer is nearly drained, so that later small responses do
     /// not queue behind many parts.
     fn refill(&mut self) {
         if self.written_bytes == self.buffer.len() {
@@ -136,24 +189,55 @@ impl ResponseQueue {
             self.buffer.drain(..self.written_bytes);
             self.written_bytes = 0;
         }
-        if self.buffer.len() - self.written_bytes >= PART_BYTES {
+        if self.unwritten_bytes() >= BATCH_BYTES || self.large_responses.is_empty() {
             return;
         }
-        let Some((id, mut rest)) = self.large_responses.pop_front() else {
-            return;
-        };
+        let (now, mut has_dropped) = (Instant::now(), false);
+        let is_late = |response: &mut LargeResponse| response.deadline.is_some_and(|at| at < now);
+        while self.unwritten_bytes() < BATCH_BYTES {
+            while let Some(response) = self.large_responses.pop_front_if(is_late) {
+                self.drop_late(&response);
+                has_dropped = true;
+            }
+            // After a late response, the next is nearly late too. The newest has time to spare.
+            let next = match has_dropped {
+                true => self.large_responses.pop_back(),
+                false => self.large_responses.pop_front(),
+            };
+            let Some(response) = next else {
+                return;
+            };
+            self.add_next_part(response);
+        }
+    }
+
+    fn drop_late(&mut self, &LargeResponse { id, ref rest, has_begun, .. }: &LargeResponse) {
+        self.large_response_bytes -= rest.len();
+        if has_begun {
+            // A client of 0.1.5 frees the earlier parts only when another one arrives.
+            let left = rest.len() as u64;
+            self.add(&ClientResponse::Part { id, left, bytes: Bytes::new() }, None);
+        }
+        self.add(&ClientResponse::Unknown { id }, None);
+    }
+
+    fn add_next_part(&mut self, mut response: LargeResponse) {
         let max_bytes = self.frame_bytes_max.saturating_sub(PART_OVERHEAD_BYTES);
-        let part = rest.split_to(rest.len().min(PART_BYTES.min(max_bytes).max(1)));
+        let part = response.rest.split_to(response.rest.len().min(max_bytes.clamp(1, PART_BYTES)));
         self.large_response_bytes -= part.len();
-        let remaining_bytes = rest.len() as u64;
-        if remaining_bytes > 0 {
-            self.large_responses.push_back((id, rest));
-        }
+        let (id, left) = (response.id, response.rest.len() as u64);
         let frame_start = self.buffer.len();
         self.buffer.extend_from_slice(&[0; PREFIX_BYTES]);
-        ClientResponse::Part { id, left: remaining_bytes, bytes: part }.encode(&mut self.buffer);
+        if response.has_begun || left > 0 {
+            ClientResponse::Part { id, left, bytes: part }.encode(&mut self.buffer);
+        } else {
+            self.buffer.extend_from_slice(&part);
+        }
         let length = (self.buffer.len() - frame_start - PREFIX_BYTES) as u32;
         self.buffer[frame_start..frame_start + PREFIX_BYTES].copy_from_slice(&length.to_le_bytes());
+        if left > 0 {
+            self.large_responses.push_back(LargeResponse { has_begun: true, ..response });
+        }
     }
 }
 
@@ -193,6 +277,7 @@ impl ResponseAssembler {
 mod tests {
     use super::*;
     use crate::transport::frame::FrameSplitter;
+    use std::time::Duration;
 
     const FRAME_BYTES: usize = 8 << 20;
 
@@ -229,7 +314,7 @@ mod tests {
             done_response(3, FRAME_BYTES),
             done_response(4, 20),
         ] {
-            queue.add(&response);
+            queue.add(&response, None);
         }
         let received_responses = drain_responses(&mut queue, FRAME_BYTES);
         assert_eq!(
@@ -244,11 +329,37 @@ mod tests {
         assert_eq!(queue.large_response_bytes, 0);
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn responses_that_are_late_after_their_wait_are_dropped_and_the_newest_goes_first() {
+        let mut queue = ResponseQueue::new(FRAME_BYTES, true);
+        let in_seconds = |seconds| Some(Instant::now() + Duration::from_secs(seconds));
+        queue.add(&done_response(1, 2 * PART_BYTES), in_seconds(1));
+        queue.add(&done_response(2, BATCH_BYTES), in_seconds(1));
+        queue.refill();
+        queue.add(&done_response(3, BATCH_BYTES), None);
+        queue.add(&done_response(4, 10), in_seconds(1));
+        queue.add(&done_response(5, BATCH_BYTES), in_seconds(3));
+        queue.add(&done_response(6, BATCH_BYTES), in_seconds(4));
+        tokio::time::advance(Duration::from_secs(2)).await;
+        assert_eq!(
+            drain_responses(&mut queue, FRAME_BYTES),
+            [
+                done_response(3, BATCH_BYTES),
+                done_response(4, 10),
+                ClientResponse::Unknown { id: 2 },
+                ClientResponse::Unknown { id: 1 },
+                done_response(6, BATCH_BYTES),
+                done_response(5, BATCH_BYTES),
+            ]
+        );
+        assert_eq!(queue.large_response_bytes, 0);
+    }
+
     #[test]
     fn an_old_client_is_never_sent_an_oversized_frame() {
         let mut queue = ResponseQueue::new(FRAME_BYTES, false);
-        queue.add(&done_response(1, FRAME_BYTES));
-        queue.add(&done_response(2, FRAME_BYTES - PART_OVERHEAD_BYTES));
+        queue.add(&done_response(1, FRAME_BYTES), None);
+        queue.add(&done_response(2, FRAME_BYTES - PART_OVERHEAD_BYTES), None);
         let received_responses = drain_responses(&mut queue, FRAME_BYTES);
         assert_eq!(
             received_responses,
@@ -263,7 +374,7 @@ mod tests {
     fn a_response_is_dropped_if_not_even_unknown_fits_the_frame_limit() {
         for frame_bytes_max in [0, 1] {
             let mut queue = ResponseQueue::new(frame_bytes_max, false);
-            queue.add(&done_response(1, 10));
+            queue.add(&done_response(1, 10), None);
             assert!(queue.is_empty());
         }
     }
@@ -272,7 +383,7 @@ mod tests {
     fn oversized_response_is_rejected_with_its_length() {
         let mut queue = ResponseQueue::new(FRAME_BYTES, true);
         queue.response_bytes_max = 2 * FRAME_BYTES;
-        queue.add(&done_response(1, 2 * FRAME_BYTES));
+        queue.add(&done_response(1, 2 * FRAME_BYTES), None);
         let [ClientResponse::TooLong { id: 1, size, limit }] =
             drain_responses(&mut queue, FRAME_BYTES)[..]
         else {
@@ -286,7 +397,7 @@ mod tests {
         let mut queue = ResponseQueue::new(FRAME_BYTES, true);
         for id in 0..1000 {
             queue.written_bytes = queue.buffer.len();
-            queue.add(&done_response(id, 10_000));
+            queue.add(&done_response(id, 10_000), None);
             queue.refill();
             assert!(queue.buffer.len() < 2 * PENDING_BYTES_MAX);
         }
@@ -301,7 +412,7 @@ mod tests {
     #[test]
     fn parts_fit_a_small_frame_limit() {
         let mut queue = ResponseQueue::new(100, true);
-        queue.add(&done_response(1, 1000));
+        queue.add(&done_response(1, 1000), None);
         assert_eq!(drain_responses(&mut queue, 100), [done_response(1, 1000)]);
     }
 }

@@ -189,7 +189,6 @@ impl<G: Gateway, R: Gateway> Serve for Service<G, R> {
             let remaining_validity =
                 established.name.not_after.duration_since(platform::wall_clock());
             let remaining_validity = remaining_validity.unwrap_or_default();
-            let source = connection.stable_id() as u64;
             let max_age = shared.limits.connection_age.saturating_mul(2);
             tokio::select! {
                 biased;
@@ -197,7 +196,7 @@ impl<G: Gateway, R: Gateway> Serve for Service<G, R> {
                 close_reason = shared.wait_until_revoked(&connection) => Some(close_reason),
                 // A client withdraws its requests by closing the connection, but they stay readable.
                 _ = connection.closed() => None,
-                close_reason = serve(&*self, &shared, established, source) => close_reason,
+                close_reason = serve(&*self, &shared, established, &connection) => close_reason,
                 // Hard age limit, for a connection that is never idle or has a call that never
                 // finishes.
                 () = sleep(max_age) => None,
@@ -236,8 +235,9 @@ async fn serve<G: Gateway, R: Gateway>(
     service: &Service<G, R>,
     shared: &Shared,
     established: EstablishedConnection,
-    source: u64,
+    connection: &quinn::Connection,
 ) -> Option<CloseReason> {
+    let source = connection.stable_id() as u64;
     let EstablishedConnection {
         name: certificate_info,
         hello,
@@ -247,8 +247,12 @@ async fn serve<G: Gateway, R: Gateway>(
         ..
     } = established;
     let supports_views = version >= VIEWS_SINCE;
-    let mut response_writer =
-        ResponseWriter::new(send_stream, hello.frame_bytes_max, supports_views);
+    let mut response_writer = ResponseWriter::new(
+        (connection.clone(), send_stream),
+        shared.limits.send_window,
+        hello.frame_bytes_max,
+        supports_views,
+    );
     let mut view_rx = shared.view.subscribe();
     // Send the current view to the new client first.
     view_rx.mark_changed();
@@ -278,9 +282,9 @@ async fn serve<G: Gateway, R: Gateway>(
                 // packet.
                 yield_now().await;
             }
-            while let Some((group, response)) = calls_in_flight.try_next() {
+            while let Some((group, deadline, response)) = calls_in_flight.try_next() {
                 open_calls.end(group);
-                response_writer.add(&response);
+                response_writer.add_until(&response, deadline);
             }
         }
         while calls_in_flight.len() < shared.limits.calls && response_writer.has_room() {
@@ -324,10 +328,11 @@ async fn serve<G: Gateway, R: Gateway>(
                         None => handle_request(&service.gateway, id, pending_request).left_future(),
                         Some(service) => service.into_response(id, pending_request).right_future(),
                     };
+                    let deadline = options.deadline;
                     match calls_in_flight
-                        .start(pending_response.map(move |response| (group, response)))
+                        .start(pending_response.map(move |response| (group, deadline, response)))
                     {
-                        Some((_, response)) => response_writer.add(&response),
+                        Some((.., response)) => response_writer.add_until(&response, deadline),
                         None => open_calls.begin(group),
                     }
                 }
@@ -350,9 +355,9 @@ async fn serve<G: Gateway, R: Gateway>(
         let is_between_calls = is_idle && !frames.has_partial_frame();
         tokio::select! {
             biased;
-            (group, response) = calls_in_flight.next(), if !calls_in_flight.is_empty() => {
+            (group, deadline, response) = calls_in_flight.next(), if !calls_in_flight.is_empty() => {
                 open_calls.end(group);
-                response_writer.add(&response);
+                response_writer.add_until(&response, deadline);
                 has_responded = true;
             }
             write_result = response_writer.write(), if !response_writer.is_empty() => {
