@@ -90,7 +90,10 @@ fn transport_config(limits: &Limits, uplink: &Uplink) -> Arc<TransportConfig> {
     let mut ack_frequency = AckFrequencyConfig::default();
     ack_frequency
         .ack_eliciting_threshold(VarInt::from_u32(ACK_ELICITING_THRESHOLD))
-        .max_ack_delay(Some(MAX_ACK_DELAY));
+        .max_ack_delay(Some(MAX_ACK_DELAY))
+        // A packet that was overtaken is acknowledged at once. On a short path, it would otherwise be taken
+        // for lost while its acknowledgement waits.
+        .reordering_threshold(VarInt::from_u32(1));
     config
         .mtu_discovery_config(Some(mtu_discovery))
         .ack_frequency_config(Some(ack_frequency))

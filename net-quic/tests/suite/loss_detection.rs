@@ -1,5 +1,5 @@
 //! Loss detection must tolerate reordering and still repair real loss quickly. These tests measure
-//! a log's rate under each in virtual time, with a round trip of 40 ms.
+//! a log's rate under each in virtual time, with a round trip of 40 ms unless they say otherwise.
 #![allow(clippy::unwrap_used)]
 
 use crate::cluster::WAIT_LIMIT;
@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep};
 
 const CALLERS: usize = 24;
 const DELAY: Duration = Duration::from_millis(20);
+const SHORT_DELAY: Duration = Duration::from_micros(7_500);
 const OVERTAKING_TIME: Duration = Duration::from_millis(4);
 /// Long enough for congestion control to give up its initial window.
 const WARM_UP: Duration = Duration::from_secs(2);
@@ -31,6 +32,9 @@ enum Link {
     Overtaking,
     /// Every packet has its own delay.
     Unordered,
+    /// The same on a path so short that the time allowed for reordering is less than the delay of an ACK.
+    ShortUnordered,
+    ShortClean,
     /// One packet in a hundred is lost.
     Lossy,
 }
@@ -52,6 +56,8 @@ impl Link {
                 set_delay(DELAY, Duration::ZERO);
             },
             Self::Unordered => set_delay(DELAY, OVERTAKING_TIME / 2),
+            Self::ShortUnordered => set_delay(SHORT_DELAY, SHORT_DELAY / 10),
+            Self::ShortClean => set_delay(SHORT_DELAY, Duration::ZERO),
             Self::Lossy => world.inject(&Fault::Drop(Rate(10_000))),
         }
         std::future::pending().await
@@ -102,6 +108,15 @@ fn reordering_is_not_taken_for_loss() {
         [Link::Overtaking, Link::Unordered].map(|link| completed_writes(link, 4_000) / clean);
     println!("with reordering: {shares:.2?} of {clean} writes");
     assert!(shares.iter().all(|share| *share >= 0.8));
+}
+
+#[test]
+#[ignore = "long tier: too slow without optimization"]
+fn reordering_on_a_short_path_is_not_taken_for_loss() {
+    let clean = completed_writes(Link::ShortClean, 4_000);
+    let share = completed_writes(Link::ShortUnordered, 4_000) / clean;
+    println!("with reordering: {share:.2} of {clean} writes");
+    assert!(share >= 0.8);
 }
 
 #[test]
