@@ -66,9 +66,15 @@ pub(super) async fn pace(connection: &Connection, send_window: u64) -> ! {
 /// itself begins large, and stays so until it is used [RFC 7661].
 pub(crate) fn validated_window(connection: &Connection) -> u64 {
     let controller = controller_of(connection);
-    let assumed_rounds = controller.shortest_round_trip.div_duration_f64(ASSUMED_ROUND).max(1.0);
-    let assumed_bytes = (ASSUMED_BYTES as f64 * assumed_rounds) as u64;
-    controller.inner.window().min(controller.delivery.most_bytes.max(assumed_bytes))
+    controller.inner.window().min(controller.delivery.most_bytes.max(controller.assumed_bytes()))
+}
+
+/// The time that the latest acknowledged packet has spent in queues, and when the acknowledgement arrived.
+/// `None` if the packet has met no queue.
+pub(super) fn latest_queue_delay(connection: &Connection) -> Option<(Duration, Instant)> {
+    let controller = controller_of(connection);
+    let sample = controller.sample(controller.latest_ack_at);
+    sample.has_queue().then_some((sample.queue_delay, sample.at))
 }
 
 fn controller_of(connection: &Connection) -> CountingController {
@@ -89,6 +95,7 @@ impl<F: ControllerFactory> ControllerFactory for CountingFactory<F> {
             pacer: Pacer::new(now, current_mtu.into()),
             packet_count: 0,
             latest_round_trip: None,
+            latest_ack_at: now,
             shortest_round_trip: Duration::ZERO,
             recent_round_trip: RecentMinimum {
                 period_started_at: now,
@@ -160,6 +167,7 @@ struct CountingController {
     pacer: Pacer,
     packet_count: u64,
     latest_round_trip: Option<Duration>,
+    latest_ack_at: Instant,
     shortest_round_trip: Duration,
     recent_round_trip: RecentMinimum,
     delivery: Delivery,
@@ -171,6 +179,23 @@ impl CountingController {
         let round_trip = self.latest_round_trip.unwrap_or_default();
         let queue_delay = round_trip.saturating_sub(self.recent_round_trip.get());
         Sample { at: now, queue_delay, window: self.inner.window() }
+    }
+
+    fn assumed_bytes(&self) -> u64 {
+        let assumed_rounds = self.shortest_round_trip.div_duration_f64(ASSUMED_ROUND).max(1.0);
+        (ASSUMED_BYTES as f64 * assumed_rounds) as u64
+    }
+
+    /// Cuts a window that is far larger than what a full link has carried [RFC 7661, section 4.4.1]. Quinn takes
+    /// off 30 % per round trip, so an unused window would flood the link for many of them.
+    fn cut_unused_window(&mut self, now: Instant) {
+        let window_max = self.assumed_bytes().max(2 * self.delivery.most_bytes);
+        let mut previous_window = u64::MAX;
+        while (window_max + 1..previous_window).contains(&self.inner.window()) {
+            previous_window = self.inner.window();
+            // A controller reacts only to a packet that was sent after its last reaction.
+            self.inner.on_congestion_event(now, now + Duration::from_nanos(1), false, 0);
+        }
     }
 }
 
@@ -190,7 +215,7 @@ impl Controller for CountingController {
     ) {
         self.packet_count += 1;
         let round_trip = now.saturating_duration_since(sent);
-        self.latest_round_trip = Some(round_trip);
+        (self.latest_round_trip, self.latest_ack_at) = (Some(round_trip), now);
         self.recent_round_trip.add(now, round_trip);
         self.shortest_round_trip = rtt.min();
         self.delivery.on_ack(now, sent, bytes);
@@ -229,7 +254,8 @@ impl Controller for CountingController {
         self.pacer.on_lost(lost_bytes);
         self.pacer.has_overflowed |= before.has_queue();
         self.inner.on_congestion_event(now, sent, is_persistent, lost_bytes);
-        if self.inner.window() < before.window {
+        if self.inner.window() < before.window && before.has_queue() {
+            self.cut_unused_window(now);
             self.uplink.report_loss(before);
         }
     }

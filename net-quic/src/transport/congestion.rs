@@ -6,6 +6,9 @@
 //!
 //! QUIC declares a loss only when a later packet is acknowledged, so a dead peer causes none. Nor
 //! does random loss count: the delay follows the queue that the link had.
+//!
+//! The first report may itself wait behind lost packets. Until it arrives, the receiver has only the queue
+//! that delays its acknowledgements as a warning.
 
 use super::{
     acknowledged,
@@ -30,7 +33,7 @@ const REPORT_TAG: [u8; 6] = [0xff, 0xff, 0xff, 0xff, 0x0f, 0xff];
 const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// A longer queue lasts long enough to be measured as the round trip, or the peer was only paused.
 /// Timeouts allow three times the delay, which covers a message that is lost twice. More would only slow a failover.
-const DELAY_MAX: Duration = Duration::from_millis(75);
+const DELAY_MAX: Duration = Duration::from_millis(200);
 /// How long a delay counts. Congestion control fills the link again within seconds of a loss.
 const MEMORY: Duration = Duration::from_secs(10);
 
@@ -56,6 +59,22 @@ impl CongestionDelay {
             *self.lock() = Some((delay.max(current_delay), Instant::now() + MEMORY));
         }
     }
+}
+
+/// The delay that the timeouts for `peer` should allow for.
+pub(crate) fn delay_of(peer: &Peer) -> Duration {
+    let queue = peer.connection().as_ref().and_then(acknowledged::latest_queue_delay);
+    let expected_delay = queue.map_or(Duration::ZERO, |(queue_delay, measured_at)| {
+        expected_delay(queue_delay, Instant::from_std(measured_at).elapsed())
+    });
+    peer.congestion_delay.get().max(expected_delay)
+}
+
+/// A packet that a queue drops is sent again after about two passes through it, and then takes a third.
+/// The measurement counts for as long as a timeout waits for that delay, because the peer may be dead.
+fn expected_delay(queue_delay: Duration, age: Duration) -> Duration {
+    let delay = (3 * queue_delay).min(DELAY_MAX);
+    if age <= 3 * delay { delay } else { Duration::ZERO }
 }
 
 /// Records the losses on `connection`, and reports them to `peer`.
@@ -114,6 +133,14 @@ mod tests {
         }
         sleep(MEMORY / 2).await;
         assert_eq!(delay.get(), Duration::ZERO);
+    }
+
+    #[test]
+    fn a_queue_counts_only_while_the_peer_acknowledges_packets() {
+        assert_eq!(expected_delay(ms(20), ms(150)), ms(60));
+        assert_eq!(expected_delay(ms(20), ms(200)), Duration::ZERO);
+        assert_eq!(expected_delay(ms(5_000), Duration::ZERO), DELAY_MAX);
+        assert_eq!(expected_delay(ms(5_000), 4 * DELAY_MAX), Duration::ZERO);
     }
 
     #[test]

@@ -124,7 +124,10 @@ impl<M: Wire + Send + 'static> Transport<M> for Peers<M> {
     }
 
     fn congestion_delay(&self, peer: NodeId) -> Duration {
-        self.shared.peer_table.find(peer).map_or(Duration::ZERO, |peer| peer.congestion_delay.get())
+        self.shared
+            .peer_table
+            .find(peer)
+            .map_or(Duration::ZERO, |peer| super::congestion::delay_of(&peer))
     }
 
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {
