@@ -225,10 +225,9 @@ impl<A: Algorithm> ServiceRunner<A> {
         if !self.abandoned_calls.is_empty() {
             self.drop_abandoned_calls();
         }
-        let [round_trip, sync_time] = [&self.counters.round_trip_ns, &self.counters.sync_time_ns]
-            .map(|nanos| Duration::from_nanos(nanos.get()));
+        let round_trip = Duration::from_nanos(self.counters.round_trip_ns.get());
         for queue in &mut self.admission {
-            queue.on_batch_started(now, round_trip, sync_time);
+            queue.on_batch_started(round_trip);
         }
         if self.held_count() > 0 {
             self.handle_held_calls(now);

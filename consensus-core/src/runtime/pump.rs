@@ -556,7 +556,6 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         drop(deferred_reports);
         if let Some((synced_at, written_at)) = last_sync {
             self.timeout_scaler.on_synced(synced_at, written_at);
-            self.counters.sync_time_ns.set_duration(self.timeout_scaler.sync_time(now));
         }
         self.protocol.handle(now, Input::Durable(durable_lsn), &mut self.effects);
     }

@@ -59,8 +59,8 @@ pub(super) struct Round {
     pub(super) peak: Work,
     pub(super) was_full: bool,
     pub(super) rejected_count: usize,
-    /// The calls that ended after their deadline, but would have been in time with a short queue.
-    pub(super) late_count: u32,
+    /// Whether calls ended after their deadline that would have been in time with a short queue.
+    pub(super) has_late_calls: bool,
 }
 
 #[derive(Debug, Default)]
@@ -72,12 +72,11 @@ pub(super) struct Path {
     pub(super) rate: Work,
     /// The highest rate since the latency was last too high. A light load does not lower it.
     pub(super) capacity: Work,
+    /// The capacity when the latency was last low enough.
+    pub(super) capacity_before_queue: Work,
     /// The mean latency of the last round's slow calls. Zero if it had none.
     pub(super) latency: Duration,
     pub(super) lowest_latency: RecentMinimum,
-    /// The lowest latency since the path last seemed to have slowed. That impression can be wrong, so
-    /// this value only lowers the allowed latency.
-    pub(super) reachable_latency: RecentMinimum,
     /// The mean timeout of the latest calls.
     pub(super) timeout: Duration,
     /// The service's total of conflicts at the start of the round.
@@ -115,7 +114,7 @@ impl Path {
     /// Groups that share a link see each other's queues as the base, and would outbid each other
     /// until all calls are late. With a common maximum they drain together. Only a path that has not
     /// been fast lately may exceed it, or one on which a lost packet explains the latency.
-    pub(super) fn latency_max(&self) -> Duration {
+    fn latency_max(&self) -> Duration {
         let fast_latency = self.lowest_latency.get() * 5 / 4 + self.round_trip;
         (self.timeout / 3).max(fast_latency).max(ROUND_MIN)
     }
@@ -132,7 +131,7 @@ impl Path {
         // The work of aborted calls outlasts a drain and inflates the base, so each queue would justify a
         // longer one. A lost packet at most doubles the latency.
         if self.has_conflicts {
-            latency_max.min(2 * self.reachable_latency.get())
+            latency_max.min(2 * self.lowest_latency.get())
         } else {
             latency_max
         }

@@ -85,13 +85,8 @@ impl CallQueue {
 
     /// Begins a batch of new calls. `round_trip` is the longest to a peer.
     #[inline]
-    pub(in crate::runtime) fn on_batch_started(
-        &mut self,
-        now: Time,
-        round_trip: Duration,
-        sync_time: Duration,
-    ) {
-        self.window.fit_path(now, round_trip, sync_time);
+    pub(in crate::runtime) fn on_batch_started(&mut self, round_trip: Duration) {
+        self.window.fit_path(round_trip);
     }
 
     /// Judges a new call. One that finds room is admitted however late it is, so a wrong

@@ -175,15 +175,11 @@ fn simulate(
         };
         let mut rejected_ids = Vec::new();
         for (admission, has_completions) in groups.iter_mut().zip(has_completions) {
-            let Path { round_trip, batch_interval, slow_from, .. } = sources[0].path;
+            let round_trip = sources[0].path.round_trip;
             if has_completions {
                 admission.on_batch_ended(now, (locks_met / key_count) as u64, round_trip);
             }
-            admission.on_batch_started(
-                now,
-                round_trip,
-                if now < slow_from { MS } else { batch_interval },
-            );
+            admission.on_batch_started(round_trip);
             rejected_ids.extend(admission.expire(now));
             while let Some(queued_call) = admission.next_call(now) {
                 let id = queued_call.call.id;
@@ -302,6 +298,15 @@ fn a_falling_capacity_does_not_make_the_whole_queue_late() {
 }
 
 #[test]
+fn a_steady_queue_may_take_most_of_the_timeout() {
+    let source =
+        Source { callers: 200, timeout: 2_500 * MS, path: Path { work: 10 * MS, ..INSTANT } };
+    let sources = [Source { callers: 40, ..source }, Source { callers: 160, ..source }];
+    let outcomes = run_groups(1, 20, &sources, 256, usize::MAX);
+    assert!(outcomes.iter().all(|outcome| outcome.rejected + outcome.late == 0), "{outcomes:?}");
+}
+
+#[test]
 fn conflicts_do_not_throttle_a_long_link() {
     let path = Path { delay: 200 * MS, ..INSTANT };
     let source = Source { callers: 1_000, timeout: 3 * SECOND, path };
@@ -313,7 +318,7 @@ fn conflicts_do_not_throttle_a_long_link() {
 fn a_window_that_completes_at_once_is_refilled_in_parts() {
     let mut admission = CallQueue::new(Arc::default());
     let round_trip = 400 * MS;
-    admission.on_batch_started(Time::ZERO, round_trip, Duration::ZERO);
+    admission.on_batch_started(round_trip);
     admission.on_admitted(Time::ZERO, CallId(0), 0, Time::ZERO + SECOND);
     let mut now = Time::ZERO + round_trip;
     admission.on_ended(now, CallId(0), true);
@@ -359,7 +364,7 @@ fn only_a_queue_that_is_far_too_long_serves_its_newest_call() {
 fn many_sources_get_longer_turns_in_a_wide_window() {
     for (open_count, expected_ids) in [(1, [0, 10, 20, 30, 40, 50]), (96, [0, 1, 2, 10, 11, 12])] {
         let mut admission = CallQueue::new(Arc::default());
-        admission.on_batch_started(Time::ZERO, 400 * MS, Duration::ZERO);
+        admission.on_batch_started(400 * MS);
         (0..open_count).for_each(|id| {
             admission.on_admitted(Time::ZERO, CallId(100 + id), 0, Time::ZERO + SECOND)
         });

@@ -3,7 +3,7 @@
 //! While calls meet their deadlines, the window is *lenient*: it admits whatever the path's capacity
 //! can finish in time. A stall, a burst or a long queue of patient callers is no overload.
 //!
-//! Once calls miss them or come close, the window keeps the queue short, until no call waits any more. As in
+//! Once calls miss them or are about to, the window keeps the queue short, until no call waits any more. As in
 //! TCP Vegas, the signal is the latency above the [base](super::path). The window measures the base the way
 //! BBR does: when the latency is too high, it drains its own queue, and takes the latency that remains.
 //!
@@ -52,14 +52,7 @@ enum Phase {
     /// The limit grows until the latency is too high.
     Probing,
     /// The limit was cut, and the effect on the latency is not known yet.
-    Draining(Drain),
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Drain {
-    started_at: Time,
-    previous_limit: Work,
-    previous_latency: Duration,
+    Draining { started_at: Time, previous_limit: Work },
 }
 
 #[derive(Debug, Default)]
@@ -180,13 +173,10 @@ impl Window {
         self.path.rate.calls > 0.0 && work.cost() > self.path.work_for(time).cost()
     }
 
-    /// Notes the time that an admitted call had left when it arrived. Hopeless calls do not count,
-    /// because most are retries at the end of their timeout.
+    /// Notes the time that an admitted call had left when it arrived.
     pub(super) fn note_timeout(&mut self, timeout: Duration) {
-        if timeout >= self.path.latency {
-            let (mean, timeout) = (self.path.timeout, timeout.min(TIMEOUT_MAX));
-            self.path.timeout = if mean.is_zero() { timeout } else { (mean * 15 + timeout) / 16 };
-        }
+        let (mean, timeout) = (self.path.timeout, timeout.min(TIMEOUT_MAX));
+        self.path.timeout = if mean.is_zero() { timeout } else { (mean * 15 + timeout) / 16 };
     }
 
     /// Notes that a call has found no room. Only then is there a reason to grow.
@@ -226,8 +216,7 @@ impl Window {
     /// Frees the share of a call that ended without a result, and so says nothing about the rate.
     pub(super) fn release(&mut self, now: Time, charge: Charge) {
         if charge.deadline < now {
-            self.round.late_count +=
-                u32::from(self.on_missed(charge.deadline.since(charge.admitted_at)));
+            self.round.has_late_calls |= self.on_missed(charge.deadline.since(charge.admitted_at));
         }
         self.open = self.open - charge.work;
         if self.is_empty() {
@@ -261,33 +250,23 @@ impl Window {
                 && self.round.slow.count == 0
                 && self.round.drained.count == 0;
         }
-        if matches!(self.phase, Phase::Draining(drain) if admitted_at < drain.started_at) {
+        if matches!(self.phase, Phase::Draining { started_at, .. } if admitted_at < started_at) {
             self.round.drained.add(latency);
             return false;
         }
         self.round.slow.add(latency);
-        let is_lowest = !self.has_seen_queue && latency <= self.path.lowest_latency.get() * 9 / 8;
-        // The transport's own slow start delays the first calls on a long link, like a queue.
-        let latency_of_link = (self.path.round_trip * 3 / 2).min(self.allowed_latency / 2);
-        is_lowest || self.is_lenient() && latency <= latency_of_link
+        !self.has_seen_queue && latency <= self.path.lowest_latency.get() * 9 / 8
     }
 
-    /// Raises the limit of a window without a current measurement, such as that of a new leader. A
-    /// slow path holds more calls without a queue, and a window takes longer to grow on it.
-    pub(super) fn fit_path(&mut self, now: Time, round_trip: Duration, sync_time: Duration) {
-        let is_unmeasured = self.path.rate.calls == 0.0;
-        // A write waits for the sync in progress, and then for its own.
-        let disk_delay = if self.is_idle(now) { 2 * sync_time } else { Duration::ZERO };
-        let delay = disk_delay + if is_unmeasured { round_trip } else { Duration::ZERO };
-        if delay >= LATENCY_ALLOWED_MIN {
-            let factor = (delay.as_nanos() / LATENCY_ALLOWED_MIN.as_nanos()) as f64;
+    /// Raises the limit of a window that has measured nothing, such as that of a new leader. A long
+    /// path holds more calls without a queue, and a window takes longer to grow on it.
+    pub(super) fn fit_path(&mut self, round_trip: Duration) {
+        if self.path.rate.calls == 0.0 && round_trip >= LATENCY_ALLOWED_MIN {
+            let factor = (round_trip.as_nanos() / LATENCY_ALLOWED_MIN.as_nanos()) as f64;
             self.limit = self.limit.max(LIMIT_MIN * (factor / self.sharer_count() as f64));
-            self.allowed_latency = self.allowed_latency.max(disk_delay * 3 / 2);
-            if is_unmeasured {
-                // Until a call has been measured, the round trip stands for the base.
-                self.path.round_trip = round_trip;
-                self.allowed_latency = self.allowed_latency.max(2 * round_trip);
-            }
+            // Until a call has been measured, the round trip stands for the base.
+            self.path.round_trip = round_trip;
+            self.allowed_latency = self.allowed_latency.max(2 * round_trip);
         }
     }
 
@@ -315,12 +294,15 @@ impl Window {
         let (latency, allowed_latency) = (self.path.latency, self.allowed_latency);
         if latency > allowed_latency {
             self.path.lower_capacity(&round, elapsed, self.open);
+        } else {
+            self.path.capacity_before_queue = self.path.capacity;
         }
         // If the capacity is falling, the whole queue is lost by the time that its first call is late.
-        // So calls must not use most of their time, unless a stall has slowed only this round.
-        let is_risky = latency > allowed_latency.max(round.timeout.get() * 3 / 5)
+        // So calls must then not use most of their time, unless a stall has slowed only this round.
+        let will_be_late = self.path.capacity.is_below(self.path.capacity_before_queue * 0.75)
+            && latency > round.timeout.get() * 3 / 5
             && previous_latency > round.timeout.get() * 2 / 5;
-        self.choose_phase(&round, elapsed, held, is_risky);
+        self.choose_phase(&round, elapsed, held, will_be_late);
 
         if latency <= allowed_latency && round.was_full {
             // Slightly too much, so that a drain follows and corrects a base that is too high.
@@ -331,41 +313,32 @@ impl Window {
         } else if latency > allowed_latency && !self.is_lenient() {
             self.has_been_late = true;
             if self.exceeds_minimum(round.peak) {
-                self.begin_drain(now, &round);
+                self.begin_drain(now);
             }
         }
     }
 
     /// Leaves the lenient phase on evidence of overload, and returns when nothing is held back.
-    fn choose_phase(&mut self, round: &Round, elapsed: Duration, held: usize, is_risky: bool) {
+    fn choose_phase(&mut self, round: &Round, elapsed: Duration, held: usize, will_be_late: bool) {
         // A call that was rejected early would otherwise still be waiting.
         let rejected = round.rejected_count as f64 * self.time_needed().div_duration_f64(elapsed);
         let demand = self.open.calls + held as f64 + rejected;
         let fitting = self.path.capacity.calls * self.path.timeout.as_secs_f64();
         // A lenient window may not have measured all its capacity yet, so it waits for a rejection.
         let exceeds_capacity = demand > fitting && (rejected > 0.0 || !self.is_lenient());
-        self.is_overloaded = round.late_count > 0 || exceeds_capacity;
-        let is_contended = self.path.has_conflicts && demand > LIMIT_MIN.calls;
+        self.is_overloaded = round.has_late_calls || exceeds_capacity;
+        // A burst that has just arrived is not the cause of the conflicts.
+        let is_crowded = demand.min(round.initial.calls) > LIMIT_MIN.calls;
+        let is_contended = self.path.has_conflicts && is_crowded;
         let is_still_full = round.was_full && !self.is_lenient();
-        let needs_short_queue = self.is_overloaded || is_risky || is_contended || is_still_full;
+        let needs_short_queue = self.is_overloaded || will_be_late || is_contended || is_still_full;
         self.phase = if needs_short_queue { Phase::Probing } else { Phase::Lenient };
     }
 
     fn is_round_over(&self, now: Time, is_idle: bool) -> bool {
         // A round waits for the slower calls, unless there are none.
         let length = if is_idle { ROUND_MIN } else { self.allowed_latency.max(ROUND_MIN) };
-        let elapsed = now.since(self.round.started_at);
-        elapsed >= length
-            && self.round.completed.calls > 0.0
-            && (elapsed >= 4 * length || !self.is_sample_biased())
-    }
-
-    /// Whether the round would give too low a base: the first calls to complete are the fastest kind.
-    /// That does not matter if even they are too slow.
-    fn is_sample_biased(&self) -> bool {
-        let Round { completed, drained, slow, .. } = self.round;
-        completed.calls - f64::from(drained.count) + 1.0 <= self.open.calls / 2.0
-            && (self.path.timeout.is_zero() || slow.get() <= self.path.latency_max())
+        now.since(self.round.started_at) >= length && self.round.completed.calls > 0.0
     }
 
     /// Calls that complete together were worked on before their round began. So the rate is measured
@@ -383,51 +356,37 @@ impl Window {
         let allowance = if self.path.has_conflicts { PROMPT_LATENCY } else { LATENCY_ALLOWED_MIN };
         let latency = round.slow.get();
         self.path.latency = latency;
-        let drain = if let Phase::Draining(drain) = self.phase { Some(drain) } else { None };
         if latency.is_zero() {
             self.allowed_latency = allowance;
             return;
         }
-        // The queue may still have been growing when it was cut.
-        let latency_before = drain.map(|drain| drain.previous_latency.max(round.drained.get()));
-        // A drain aims at 3/4 or less. Half of that effect counts, because the latency is noisy.
-        let has_latency_stayed = latency_before.is_some_and(|before| latency >= before * 7 / 8);
-        if has_latency_stayed || !self.exceeds_minimum(round.peak) {
-            self.path.reachable_latency = Default::default();
-        }
-        self.path.reachable_latency.add(now, latency);
         self.path.lowest_latency.add(now, latency);
         self.has_seen_queue |= latency > self.path.lowest_latency.get() * 5 / 4;
         let was_too_slow = latency > self.allowed_latency;
-        // Allowing the latency of late calls would keep all calls late.
-        let is_late = 2 * round.late_count > round.slow.count;
-        if !is_late && (drain.is_some() || !self.exceeds_minimum(round.peak)) {
+        if matches!(self.phase, Phase::Draining { .. }) || !self.exceeds_minimum(round.peak) {
             // This is the base. A lost packet delays the calls behind it by a round trip, which is no queue.
             self.allowed_latency = latency * 3 / 2 + allowance / 2 + self.path.round_trip;
         }
         let allowed_max = self.path.allowed_max(self.sharer_count() > 1);
         self.allowed_latency = self.allowed_latency.min(allowed_max).max(allowance);
-        if let Some(drain) = drain.filter(|_| was_too_slow && latency <= self.allowed_latency) {
+        if let Phase::Draining { previous_limit, .. } = self.phase
+            && was_too_slow
+            && latency <= self.allowed_latency
+        {
             // The path is slow, not full. But the earlier limit may have been far too high for it.
             let limit_max = self.path.work_for(2 * self.allowed_latency);
-            self.limit = self.limit.max(drain.previous_limit.min(limit_max));
+            self.limit = self.limit.max(previous_limit.min(limit_max));
         }
     }
 
     /// Cuts the limit so far that the next round shows the base.
-    fn begin_drain(&mut self, now: Time, round: &Round) {
+    fn begin_drain(&mut self, now: Time) {
         let (path, allowed_latency) = (&self.path, self.allowed_latency);
-        let (previous_limit, previous_latency) = (self.limit, path.latency);
-        self.phase = Phase::Draining(Drain { started_at: now, previous_limit, previous_latency });
+        self.phase = Phase::Draining { started_at: now, previous_limit: self.limit };
         let without_loss = allowed_latency - path.round_trip.min(allowed_latency / 2);
         // Less than the base empties the queue. Far less would leave a long link idle.
         let base = path.lowest_latency.get().min(allowed_latency).min(3 * path.round_trip);
-        let mut limit = path.work_for((without_loss / 2).max(base * 3 / 4));
-        // A few bytes have not caused the delay, so their limit stays.
-        if round.peak.bytes < self.minimum().bytes {
-            limit.bytes = self.limit.bytes;
-        }
-        self.limit = self.limit.min(limit);
+        self.limit = self.limit.min(path.work_for((without_loss / 2).max(base * 3 / 4)));
     }
 
     /// When the open calls count as stuck. They may all wait for one shard or lock that other calls

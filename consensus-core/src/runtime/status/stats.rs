@@ -29,8 +29,6 @@ macro_rules! counters {
             is_resting: AtomicBool,
             /// The longest round trip to a voter, in nanoseconds.
             pub(in crate::runtime) round_trip_ns: Counter,
-            /// The time of the disk's recent syncs, in nanoseconds.
-            pub(in crate::runtime) sync_time_ns: Counter,
             pub(in crate::runtime) waits: WaitTimes,
             pub(in crate::runtime) details: Mutex<StatusDetails>,
         }

@@ -308,7 +308,7 @@ impl TimeoutScaler {
     }
 
     /// The shorter of the last two syncs. Zero if they are outdated.
-    pub(in crate::runtime) fn sync_time(&self, now: Time) -> Duration {
+    fn sync_time(&self, now: Time) -> Duration {
         let [newest, previous] = self.recent_sync_times;
         let is_current = now.since(self.last_sync_at) < SYNC_SAMPLE_TTL;
         if is_current { newest.min(previous) } else { Duration::ZERO }

@@ -374,13 +374,17 @@ fn a_burst_leaves_no_trace<A: Runnable>(
 }
 
 /// Seeds that have found a bug: readers of a key beside its writers; a large value in that key; reads beside
-/// an import; small writes beside large ones; and a queue that takes half the timeout.
+/// an import; small writes beside large ones; a queue that takes half the timeout, and one that takes 80 %
+/// of it; late responses that fill a connection; and a connection that takes jitter for loss.
 /// Transactions also get a light load, which they serve without admission.
 const HOT_READERS_SEED: u64 = 9;
 const LARGE_HOT_VALUE_SEED: u64 = 70_185;
 const IMPORT_SEED: u64 = 26;
 const SMALL_WRITES_SEED: u64 = 37;
 const LONG_QUEUE_SEED: u64 = 70_124;
+const NEARLY_LATE_SEED: u64 = 170_116;
+const LATE_RESPONSES_SEED: u64 = 150_074;
+const JITTER_SEED: u64 = 150_075;
 const LIGHT_LOAD_SEED: u64 = 6;
 
 macro_rules! mixed_load_tests {
@@ -406,11 +410,11 @@ macro_rules! mixed_load_tests {
 mixed_load_tests! {
     // Paxos is known to miss `LARGE_HOT_VALUE_SEED`: see `docs/internals/simulator.md`.
     in_paxos: Paxos, |_| Default::default(), false, [IMPORT_SEED], [HOT_READERS_SEED];
-    in_multipaxos: MultiPaxos, |_| Default::default(), false, [IMPORT_SEED, LONG_QUEUE_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
-    in_raft: Raft, |_| Default::default(), false, [IMPORT_SEED, SMALL_WRITES_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
+    in_multipaxos: MultiPaxos, |_| Default::default(), false, [IMPORT_SEED, LONG_QUEUE_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, LATE_RESPONSES_SEED];
+    in_raft: Raft, |_| Default::default(), false, [IMPORT_SEED, SMALL_WRITES_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, JITTER_SEED];
     in_twophase: TwoPhase, |_| Default::default(), false, [LIGHT_LOAD_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
     // Classic mode assumes bounded delays, which a full link does not have.
-    in_threephase: ThreePhase, |_| threephase::Options { mode: threephase::Mode::Quorum, ..Default::default() }, false, [LIGHT_LOAD_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
+    in_threephase: ThreePhase, |_| threephase::Options { mode: threephase::Mode::Quorum, ..Default::default() }, false, [LIGHT_LOAD_SEED, NEARLY_LATE_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
     in_a_replicated_coordinator: OverRaft, |_| Default::default(), false, [LIGHT_LOAD_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
     in_shards: OverShards, |shards| sharded::Options { shards, ..Default::default() }, false, [LIGHT_LOAD_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
     in_groups: Raft, |_| Default::default(), true, [IMPORT_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];

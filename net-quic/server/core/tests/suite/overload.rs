@@ -293,7 +293,7 @@ async fn overload(
 /// Seeds that have found a bug: a long queue in the client, and one that groups share; elections on a
 /// link that drops packets; room for large calls that only small ones had earned; bursts in both
 /// directions of a long, thin link; sessions that open fast beside a slow application; calls that reach
-/// the node with most of their timeout spent.
+/// the node with most of their timeout spent; a follower that falls behind on a shared uplink.
 const THIN_CLIENT_LINK_SEED: u64 = 11;
 const SHARED_QUEUE_SEED: u64 = 4;
 const DROPPING_LINK_SEED: u64 = 12;
@@ -301,6 +301,7 @@ const MIXED_SIZES_SEED: u64 = 16;
 const LONG_THIN_LINK_SEED: u64 = 19;
 const FAST_SESSIONS_SEED: u64 = 2_085;
 const SPENT_TIMEOUT_SEED: u64 = 1_001;
+const UNEVEN_UPLINK_SEED: u64 = 171_094;
 /// This seed, and every eighth after it, has an application that takes 10 to 100 ms per call.
 const SLOW_APPLICATION_SEED: u64 = 5;
 
@@ -358,7 +359,11 @@ fn multipaxos_survives_overload() {
 #[test]
 #[ignore = "long tier: too slow without optimization"]
 fn raft_survives_overload() {
-    survives_with_defaults::<Raft>(&[THIN_CLIENT_LINK_SEED, SLOW_APPLICATION_SEED]);
+    survives_with_defaults::<Raft>(&[
+        THIN_CLIENT_LINK_SEED,
+        SLOW_APPLICATION_SEED,
+        UNEVEN_UPLINK_SEED,
+    ]);
 }
 
 #[test]
@@ -443,8 +448,9 @@ fn a_sudden_overload_of_the_uplink_keeps_the_leader<A: LogProtocol>() {
         calls.join_all().await;
         world.leader() == Some(leader)
     };
-    // In these, Multi-Paxos campaigned although a late response had arrived. Other seeds are known to fail.
-    let mut failed_seeds = seeds("OVERLOAD_SEEDS", &[1, 7, 12]);
+    // In the first three, Multi-Paxos campaigned although a late response had arrived. In the next two, lost
+    // packets silenced the leader for a second. In the last, they did so before it had reported any loss.
+    let mut failed_seeds = seeds("OVERLOAD_SEEDS", &[1, 7, 12, 2, 10, 30]);
     failed_seeds.retain(|seed| !Simulation::new(*seed).check(keeps_leader));
     assert_eq!(failed_seeds, [0; 0]);
 }
