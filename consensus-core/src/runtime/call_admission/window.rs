@@ -327,8 +327,8 @@ impl Window {
         // A lenient window may not have measured all its capacity yet, so it waits for a rejection.
         let exceeds_capacity = demand > fitting && (rejected > 0.0 || !self.is_lenient());
         self.is_overloaded = round.has_late_calls || exceeds_capacity;
-        // A burst that has just arrived is not the cause of the conflicts.
-        let is_crowded = demand.min(round.initial.calls) > LIMIT_MIN.calls;
+        // A burst that has just arrived and has found room is not the cause of the conflicts.
+        let is_crowded = demand.min(round.initial.calls + held as f64) > LIMIT_MIN.calls;
         let is_contended = self.path.has_conflicts && is_crowded;
         let is_still_full = round.was_full && !self.is_lenient();
         let needs_short_queue = self.is_overloaded || will_be_late || is_contended || is_still_full;
