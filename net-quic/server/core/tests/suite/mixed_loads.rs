@@ -290,12 +290,12 @@ fn admission_does_no_harm<A: Runnable>(
     let mut compared_count = 0;
     let mut failure_count = 0;
     for seed in seeds("MIXED_SEEDS", default_seeds) {
-        let (_, controls) = run_classes::<A>(seed, options, has_groups, false);
+        let (conditions, controls) = run_classes::<A>(seed, options, has_groups, false);
         if controls.iter().any(|(_, control)| control.failed > 0) {
-            println!("seed {seed}: not served without admission");
+            println!("seed {seed}: not served without admission: {conditions:?} {controls:?}");
             continue;
         }
-        let (conditions, tallies) = run_classes::<A>(seed, options, has_groups, true);
+        let (_, tallies) = run_classes::<A>(seed, options, has_groups, true);
         let pairs = tallies.iter().zip(controls.iter().map(|(_, control)| control));
         let is_harmed = pairs.clone().any(|((_, tally), control)| {
             50 * tally.failed > tally.served || tally.served < control.served / 2
