@@ -29,8 +29,8 @@ pub trait Transport<M>: Send + 'static {
         Vec::new()
     }
 
-    /// How much longer than its round trip a response from a peer may take, because a full link has
-    /// recently dropped packets. Timeouts allow for it. Default zero. Called with [`round_trips`](Self::round_trips).
+    /// How much longer than its round trip a response from a peer may take, because a full link drops
+    /// packets or is about to. Timeouts allow for it. Default zero. Called up to twenty times per second.
     fn congestion_delay(&self, _peer: NodeId) -> Duration {
         Duration::ZERO
     }

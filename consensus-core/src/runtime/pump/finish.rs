@@ -69,10 +69,10 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
 
     /// Applies the batch's timer changes, stretching the delays to fit the measured round trips.
     fn set_timers(&mut self, now: Time) {
+        let transport = &self.outbound.transport;
+        self.timeout_scaler.sample_congestion(now, |peer| transport.congestion_delay(peer));
         if self.timeout_scaler.is_due(now) {
-            let round_trips = self.outbound.transport.round_trips();
-            self.timeout_scaler
-                .set_congestion_delays(|peer| self.outbound.transport.congestion_delay(peer));
+            let round_trips = transport.round_trips();
             self.timeout_scaler.leader = self.protocol.leader();
             if let Some(timeout_warning) = self.timeout_scaler.measure(now, &round_trips) {
                 warn(&timeout_warning);

@@ -37,6 +37,8 @@ use tokio::sync::watch;
 
 /// The interval between two samples of the transport's round trips.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+/// The same for its congestion delays. Multi-Paxos gives up a peer after two rounds of this length.
+const CONGESTION_INTERVAL: Duration = Duration::from_millis(50);
 /// A path's round trip is the minimum over the last one to two windows of this length.
 const ROUND_TRIP_WINDOW: Duration = Duration::from_millis(500);
 /// How long the last sync times stay valid. An idle node has no newer ones, and its disk may have
@@ -138,6 +140,7 @@ pub(in crate::runtime) struct TimeoutScaler {
     pub(in crate::runtime) leader: Option<NodeId>,
     paths: Vec<PeerPath>,
     next_sample_at: Time,
+    next_congestion_sample_at: Time,
     timeout_factor: f64,
     /// The factor by which the number of awake groups lengthens heartbeat periods.
     period_factor: f64,
@@ -169,6 +172,7 @@ impl TimeoutScaler {
             leader: None,
             paths: Vec::new(),
             next_sample_at: Time::ZERO,
+            next_congestion_sample_at: Time::ZERO,
             timeout_factor: 1.0,
             period_factor: 1.0,
             adapted_round_trip: Duration::ZERO,
@@ -222,13 +226,24 @@ impl TimeoutScaler {
             })
     }
 
-    /// Sets the congestion delay of each known path, for the next [`measure`](Self::measure).
-    pub(in crate::runtime) fn set_congestion_delays(
+    /// Updates the congestion delay of each known path, for the next [`measure`](Self::measure). A
+    /// longer delay makes that due at once.
+    #[inline]
+    pub(in crate::runtime) fn sample_congestion(
         &mut self,
+        now: Time,
         delay_of: impl Fn(NodeId) -> Duration,
     ) {
+        if now < self.next_congestion_sample_at {
+            return;
+        }
+        self.next_congestion_sample_at = now + CONGESTION_INTERVAL;
         for path in &mut self.paths {
-            path.congestion_delay = delay_of(path.peer).min(ROUND_TRIP_MAX);
+            let delay = delay_of(path.peer).min(ROUND_TRIP_MAX);
+            if delay > path.congestion_delay {
+                self.next_sample_at = now;
+            }
+            path.congestion_delay = delay;
         }
     }
 
@@ -453,10 +468,23 @@ mod tests {
             (new_scaler(ELECTION_TIMEOUTS.stretched_when(true)), Time::ZERO);
         sample_for(&mut scaler, &mut now, ms(1_000), ms(50));
         for (delay_ms, expected_timeout) in [(150, ms(600)), (0, ms(150))] {
-            scaler.set_congestion_delays(|_| ms(delay_ms));
+            scaler.sample_congestion(now, |_| ms(delay_ms));
             sample_for(&mut scaler, &mut now, SAMPLE_INTERVAL, ms(50));
             assert_eq!(scaler.scale_timeout(ms(150)), expected_timeout);
             assert_eq!(scaler.round_trip(), ms(50));
+        }
+    }
+
+    #[test]
+    fn only_a_longer_congestion_delay_makes_a_sample_due_early() {
+        let mut scaler = new_scaler(ELECTION_TIMEOUTS.stretched_when(true));
+        let round_trips = [(NodeId(2), ms(1))];
+        let mut now = Time::ZERO;
+        for (delay_ms, is_due) in [(60, true), (60, false), (0, false)] {
+            scaler.measure(now, &round_trips);
+            now = now + CONGESTION_INTERVAL;
+            scaler.sample_congestion(now, |_| ms(delay_ms));
+            assert_eq!(scaler.is_due(now), is_due, "{delay_ms} ms");
         }
     }
 

@@ -466,3 +466,31 @@ fn raft_keeps_its_leader_on_a_full_uplink() {
 fn multipaxos_keeps_its_leader_on_a_full_uplink() {
     a_sudden_overload_of_the_uplink_keeps_the_leader::<MultiPaxos>();
 }
+
+/// The first packets of an import overflow the queues of ordinary links, and the heartbeats are lost with them.
+#[test]
+#[ignore = "long tier: too slow without optimization"]
+fn multipaxos_keeps_its_leader_when_an_import_begins() {
+    let keeps_leader = async |world: World| {
+        let cluster = TestCluster::start::<MultiPaxos, _>(&world, 3, |_, _| Sink);
+        set_delay(&world, 3);
+        world.set_bandwidth(NonZeroU64::new(1_250_000));
+        world.set_unlimited_clients(true);
+        let mut session = cluster.client().session(TIMEOUT).await.unwrap();
+        let leader = cluster.leader().await;
+        for _ in 0..world.random(50..=100) {
+            session.call(Bytes::from_static(b"small")).await.unwrap();
+        }
+        let import = tokio::spawn(async move { session.call(vec![7; 500_000]).await });
+        for _ in 0..100 {
+            sleep(SECOND / 100).await;
+            if world.leader() != Some(leader) {
+                return false;
+            }
+        }
+        import.await.unwrap().is_ok()
+    };
+    let mut failed_seeds = seeds("OVERLOAD_SEEDS", &Vec::from_iter(0..12));
+    failed_seeds.retain(|seed| !Simulation::new(*seed).check(keeps_leader));
+    assert_eq!(failed_seeds, [0; 0]);
+}
