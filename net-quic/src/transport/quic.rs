@@ -18,6 +18,8 @@ use std::{sync::Arc, time::Duration};
 /// The initial congestion window. It fits a log batch, which suits the networks between peers.
 const INITIAL_WINDOW_BYTES: u64 = 128 << 10;
 
+/// The size that every path must carry [RFC 9000, section 14].
+const DATAGRAM_BYTES_MIN: u16 = 1_200;
 /// The upper bound for MTU discovery. With jumbo frames or loopback, larger packets save encryption
 /// and acknowledgements. Quinn sends ten per system call, which must stay below the 64 KiB limit of
 /// UDP.
@@ -71,6 +73,13 @@ pub(crate) fn endpoint_config(identity: &Identity) -> quinn::EndpointConfig {
     config
 }
 
+/// The same for a socket that only sends probes. Its peers do not search for the MTU either.
+pub(crate) fn probe_endpoint_config(identity: &Identity) -> quinn::EndpointConfig {
+    let mut config = endpoint_config(identity);
+    let _ = config.max_udp_payload_size(DATAGRAM_BYTES_MIN);
+    config
+}
+
 /// At least three keep-alives per idle timeout, or packet loss would close idle connections.
 fn keep_alive_interval(limits: &Limits) -> Duration {
     let configured_interval = deadline::bounded(limits.keep_alive);
@@ -81,7 +90,7 @@ fn keep_alive_interval(limits: &Limits) -> Duration {
     }
 }
 
-fn transport_config(limits: &Limits, uplink: &Uplink) -> Arc<TransportConfig> {
+fn transport_config(limits: &Limits, uplink: &Uplink) -> TransportConfig {
     let mut config = TransportConfig::default();
     let mut congestion = CubicConfig::default();
     congestion.initial_window(INITIAL_WINDOW_BYTES);
@@ -115,7 +124,7 @@ fn transport_config(limits: &Limits, uplink: &Uplink) -> Arc<TransportConfig> {
         )))
         .datagram_receive_buffer_size(None)
         .allow_spin(false);
-    Arc::new(config)
+    config
 }
 
 /// The configuration for accepting connections.
@@ -126,7 +135,7 @@ pub(crate) fn server_config(
 ) -> Result<quinn::ServerConfig, NetError> {
     let mut config = quinn::ServerConfig::with_crypto(Arc::new(tls::server_config(identity)?));
     config
-        .transport_config(transport_config(limits, uplink))
+        .transport_config(Arc::new(transport_config(limits, uplink)))
         .time_source(Arc::new(tls::WallClock))
         .max_incoming(limits.handshakes)
         .incoming_buffer_size(64 << 10)
@@ -144,7 +153,12 @@ pub(crate) fn client_config(
     uplink: &Uplink,
 ) -> Result<quinn::ClientConfig, NetError> {
     let mut config = quinn::ClientConfig::new(Arc::new(tls::client_config(identity, alpn)?));
-    config.transport_config(transport_config(limits, uplink));
+    let mut transport = transport_config(limits, uplink);
+    if alpn == tls::PROBE_ALPN {
+        // The search for the MTU would take more of a thin link than the probe itself.
+        transport.mtu_discovery_config(None);
+    }
+    config.transport_config(Arc::new(transport));
     #[cfg(feature = "simulation")]
     crate::simulation::handshake::seed_client(&mut config);
     Ok(config)

@@ -64,7 +64,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Reachability {
     pub(crate) fn new(identity: &Identity, limits: &Limits) -> Result<Self, NetError> {
         let config = quic::client_config(identity, tls::PROBE_ALPN, limits, &Default::default())?;
-        let configs = Mutex::new((quic::endpoint_config(identity), config));
+        let configs = Mutex::new((quic::probe_endpoint_config(identity), config));
         Ok(Self {
             configs,
             results: Mutex::default(),
