@@ -5,6 +5,7 @@
 
 use super::{
     pacing::Pacer,
+    round_trips::{RecentMinimum, RecentSpread},
     uplink::{Sample, Uplink},
 };
 use quinn::{
@@ -25,8 +26,6 @@ use tokio::sync::watch;
 const ASSUMED_BYTES: u64 = 14_720;
 /// A longer path is assumed to carry more in proportion, so that it starts no slower.
 const ASSUMED_ROUND: Duration = Duration::from_millis(20);
-/// A short round trip shows for two such periods that the route is short. BBR keeps its minimum for as long.
-const MINIMUM_PERIOD: Duration = Duration::from_secs(5);
 
 /// The packets acknowledged on the connection's current path.
 pub(crate) fn packet_count(connection: &Connection) -> u64 {
@@ -42,10 +41,9 @@ pub(crate) fn current_round_trip(connection: &Connection) -> Duration {
     controller_of(connection).latest_round_trip.map_or(smoothed, |latest| smoothed.min(2 * latest))
 }
 
-/// Changes with each loss on the connection's current path, to the time that the packet which was
-/// acknowledged last has spent in queues.
-pub(super) fn queue_delays_at_loss(connection: &Connection) -> watch::Receiver<Duration> {
-    controller_of(connection).queue_delay_at_loss.subscribe()
+/// Changes with each loss on the connection's current path, to the time by which queues delay the lost data.
+pub(super) fn delays_at_loss(connection: &Connection) -> watch::Receiver<Duration> {
+    controller_of(connection).delay_at_loss.subscribe()
 }
 
 /// [Paces](super::pacing) `connection`, whose send window is `send_window`, for as long as it is polled.
@@ -70,11 +68,11 @@ pub(crate) fn validated_window(connection: &Connection) -> u64 {
 }
 
 /// The time that the latest acknowledged packet has spent in queues, and when the acknowledgement arrived.
-/// `None` if the packet has met no queue.
-pub(super) fn latest_queue_delay(connection: &Connection) -> Option<(Duration, Instant)> {
+/// `None` unless the queue is new.
+pub(super) fn sudden_queue_delay(connection: &Connection) -> Option<(Duration, Instant)> {
     let controller = controller_of(connection);
     let sample = controller.sample(controller.latest_ack_at);
-    sample.has_queue().then_some((sample.queue_delay, sample.at))
+    controller.has_sudden_queue().then_some((sample.queue_delay, sample.at))
 }
 
 fn controller_of(connection: &Connection) -> CountingController {
@@ -97,17 +95,15 @@ impl<F: ControllerFactory> ControllerFactory for CountingFactory<F> {
             latest_round_trip: None,
             latest_ack_at: now,
             shortest_round_trip: Duration::ZERO,
-            recent_round_trip: RecentMinimum {
-                period_started_at: now,
-                minimums: [Duration::MAX; 2],
-            },
+            recent_round_trip: RecentMinimum::new(now),
+            spread: RecentSpread::new(now),
             delivery: Delivery {
                 round_started_at: now,
                 round_bytes: 0,
                 previous_bytes: 0,
                 most_bytes: 0,
             },
-            queue_delay_at_loss: watch::Sender::default(),
+            delay_at_loss: watch::Sender::default(),
         })
     }
 }
@@ -138,29 +134,6 @@ impl Delivery {
     }
 }
 
-/// The shortest round trips of the previous and the current [`MINIMUM_PERIOD`]. Quinn's minimum never
-/// rises, so a longer route would pass for a queue.
-#[derive(Clone, Copy)]
-struct RecentMinimum {
-    period_started_at: Instant,
-    minimums: [Duration; 2],
-}
-
-impl RecentMinimum {
-    fn add(&mut self, now: Instant, round_trip: Duration) {
-        let [_, current] = self.minimums;
-        if now >= self.period_started_at + MINIMUM_PERIOD {
-            *self = Self { period_started_at: now, minimums: [current, round_trip] };
-        } else {
-            self.minimums[1] = current.min(round_trip);
-        }
-    }
-
-    fn get(&self) -> Duration {
-        self.minimums[0].min(self.minimums[1])
-    }
-}
-
 struct CountingController {
     inner: Box<dyn Controller>,
     uplink: Uplink,
@@ -170,8 +143,9 @@ struct CountingController {
     latest_ack_at: Instant,
     shortest_round_trip: Duration,
     recent_round_trip: RecentMinimum,
+    spread: RecentSpread,
     delivery: Delivery,
-    queue_delay_at_loss: watch::Sender<Duration>,
+    delay_at_loss: watch::Sender<Duration>,
 }
 
 impl CountingController {
@@ -179,6 +153,25 @@ impl CountingController {
         let round_trip = self.latest_round_trip.unwrap_or_default();
         let queue_delay = round_trip.saturating_sub(self.recent_round_trip.get());
         Sample { at: now, queue_delay, window: self.inner.window() }
+    }
+
+    /// Whether the latest packet has waited far longer than usual.
+    fn has_sudden_queue(&self) -> bool {
+        let sample = self.sample(self.latest_ack_at);
+        let usual_delay = self.spread.usual_max().saturating_sub(self.recent_round_trip.get());
+        let queue_delay = sample.queue_delay.saturating_sub(usual_delay.saturating_mul(2));
+        Sample { queue_delay, ..sample }.has_queue()
+    }
+
+    /// Counts from the shortest round trip ever, because a queue may stand for longer than the recent minimum lasts.
+    fn delay_of_lost_packet(&self) -> Duration {
+        if self.has_sudden_queue() {
+            // The window still floods the link, so the packet will probably be lost again.
+            3 * self.latest_round_trip.unwrap_or_default().saturating_sub(self.shortest_round_trip)
+        } else {
+            // The queue was longer when it dropped the packet.
+            self.spread.standing().saturating_sub(self.shortest_round_trip) * 3 / 2
+        }
     }
 
     fn assumed_bytes(&self) -> u64 {
@@ -217,6 +210,7 @@ impl Controller for CountingController {
         let round_trip = now.saturating_duration_since(sent);
         (self.latest_round_trip, self.latest_ack_at) = (Some(round_trip), now);
         self.recent_round_trip.add(now, round_trip);
+        self.spread.add(now, round_trip);
         self.shortest_round_trip = rtt.min();
         self.delivery.on_ack(now, sent, bytes);
         self.inner.on_ack(now, sent, bytes, app_limited, rtt);
@@ -247,9 +241,7 @@ impl Controller for CountingController {
         lost_bytes: u64,
     ) {
         let before = self.sample(now);
-        // Timeouts must also cover a queue that has stood for longer than the recent minimum lasts.
-        let round_trip = self.latest_round_trip.unwrap_or_default();
-        self.queue_delay_at_loss.send_replace(round_trip.saturating_sub(self.shortest_round_trip));
+        self.delay_at_loss.send_replace(self.delay_of_lost_packet());
         self.delivery.on_loss();
         self.pacer.on_lost(lost_bytes);
         self.pacer.has_overflowed |= before.has_queue();
@@ -274,15 +266,9 @@ impl Controller for CountingController {
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
-        let queue_delay_at_loss = self.queue_delay_at_loss.clone();
+        let delay_at_loss = self.delay_at_loss.clone();
         let (uplink, pacer) = (self.uplink.clone(), self.pacer.clone());
-        Box::new(Self {
-            inner: self.inner.clone_box(),
-            uplink,
-            pacer,
-            queue_delay_at_loss,
-            ..*self
-        })
+        Box::new(Self { inner: self.inner.clone_box(), uplink, pacer, delay_at_loss, ..*self })
     }
 
     fn initial_window(&self) -> u64 {

@@ -5,9 +5,9 @@
 //! learns of a loss, while the receiver's timeouts are the ones that expire.
 //!
 //! QUIC declares a loss only when a later packet is acknowledged, so a dead peer causes none. Nor
-//! does random loss count: the delay follows the queue that the link had.
+//! do random loss and jitter count: the delay follows the queue that the link had.
 //!
-//! The first report may itself wait behind lost packets. Until it arrives, the receiver has only the queue
+//! The first report may itself wait behind lost packets. Until it arrives, the receiver has only a sudden queue
 //! that delays its acknowledgements as a warning.
 
 use super::{
@@ -63,7 +63,7 @@ impl CongestionDelay {
 
 /// The delay that the timeouts for `peer` should allow for.
 pub(crate) fn delay_of(peer: &Peer) -> Duration {
-    let queue = peer.connection().as_ref().and_then(acknowledged::latest_queue_delay);
+    let queue = peer.connection().as_ref().and_then(acknowledged::sudden_queue_delay);
     let expected_delay = queue.map_or(Duration::ZERO, |(queue_delay, measured_at)| {
         expected_delay(queue_delay, Instant::from_std(measured_at).elapsed())
     });
@@ -81,10 +81,9 @@ fn expected_delay(queue_delay: Duration, age: Duration) -> Duration {
 pub(crate) async fn watch_losses(shared: &Shared, peer: &Peer, connection: &Connection) -> ! {
     loop {
         // A new path has a new congestion controller.
-        let mut queue_delays = acknowledged::queue_delays_at_loss(connection);
-        while queue_delays.changed().await.is_ok() {
-            // The packet that was timed has passed the queue, which was longer for those that it dropped.
-            let delay = *queue_delays.borrow_and_update() * 3 / 2;
+        let mut delays = acknowledged::delays_at_loss(connection);
+        while delays.changed().await.is_ok() {
+            let delay = *delays.borrow_and_update();
             peer.congestion_delay.record(delay);
             if peer.version.load(Relaxed) >= REPORTS_SINCE {
                 send_report(shared, peer, delay);

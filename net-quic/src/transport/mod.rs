@@ -55,6 +55,7 @@ pub(crate) mod race;
 pub(crate) mod reachability;
 pub(crate) mod resolver;
 pub(crate) mod responses;
+mod round_trips;
 pub(crate) mod send_queue;
 pub(crate) mod server;
 pub(crate) mod shared;

@@ -8,7 +8,9 @@ use crate::{
     support::{TIMEOUT, slow_service::SlowService, workload::Workload},
 };
 use bytes::Bytes;
-use consensus_core::{Contract, GroupId, Index, StateMachine, runtime::Runnable, sharded};
+use consensus_core::{
+    Contract, GroupId, Index, StateMachine, fault::Fault, runtime::Runnable, sharded,
+};
 use consensus_node_core::{
     compiled,
     replicated::{OverRaft, OverShards},
@@ -493,4 +495,37 @@ fn multipaxos_keeps_its_leader_when_an_import_begins() {
     let mut failed_seeds = seeds("OVERLOAD_SEEDS", &Vec::from_iter(0..12));
     failed_seeds.retain(|seed| !Simulation::new(*seed).check(keeps_leader));
     assert_eq!(failed_seeds, [0; 0]);
+}
+
+/// Jitter looks like a queue, and reordered packets look lost, so timeouts may take the link for full.
+fn jitter_does_not_slow_a_failover<A: LogProtocol>() {
+    let mean = Duration::from_millis(40);
+    let failover_time = |seed, jitter| {
+        Simulation::new(seed).check(async move |world| {
+            world.inject(&Fault::Delay { mean, jitter });
+            let cluster = TestCluster::start::<A, _>(&world, 3, |_, _| Sink);
+            for _ in 0..8 {
+                let mut session = cluster.client().session(TIMEOUT).await.unwrap();
+                tokio::spawn(async move { while session.call(vec![7; 100]).await.is_ok() {} });
+            }
+            sleep(2 * SECOND).await;
+            world.crash(cluster.leader().await).await;
+            let crashed_at = Instant::now();
+            cluster.leader().await;
+            crashed_at.elapsed()
+        })
+    };
+    let [steady, with_jitter] = [Duration::ZERO, mean / 2].map(|jitter| {
+        let seeds = seeds("OVERLOAD_SEEDS", &Vec::from_iter(0..12));
+        seeds.iter().map(|seed| failover_time(*seed, jitter)).sum::<Duration>() / seeds.len() as u32
+    });
+    println!("{}: {steady:?} on a steady link, {with_jitter:?} with jitter", A::NAME);
+    assert!(with_jitter <= steady * 5 / 4);
+}
+
+#[test]
+#[ignore = "long tier: too slow without optimization"]
+fn jitter_slows_the_failover_of_neither_log() {
+    jitter_does_not_slow_a_failover::<Raft>();
+    jitter_does_not_slow_a_failover::<MultiPaxos>();
 }
