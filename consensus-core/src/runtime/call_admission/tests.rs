@@ -306,6 +306,21 @@ fn a_steady_queue_may_take_most_of_the_timeout() {
     assert!(outcomes.iter().all(|outcome| outcome.rejected + outcome.late == 0), "{outcomes:?}");
 }
 
+/// Calls take more than a third of their timeout even without a queue.
+#[test]
+#[ignore = "long tier: too slow without optimization"]
+fn a_disk_that_becomes_slow_under_overload_keeps_most_of_its_rate() {
+    let path =
+        Path { work: MS, slow_from: Time::ZERO + SECOND, batch_interval: 100 * MS, ..INSTANT };
+    for (earlier_delay, delay) in [(30 * MS, 400 * MS), (200 * MS, 450 * MS), (100 * MS, 550 * MS)]
+    {
+        let source =
+            Source { callers: 2_000, timeout: SECOND, path: Path { delay, earlier_delay, ..path } };
+        let outcome = run_groups(1, 14, &[source], 256, usize::MAX)[0];
+        assert!(outcome.in_time >= 7_000, "{delay:?}: {outcome:?}");
+    }
+}
+
 #[test]
 fn conflicts_do_not_throttle_a_long_link() {
     let path = Path { delay: 200 * MS, ..INSTANT };

@@ -66,6 +66,8 @@ pub(super) struct Window {
     allowed_latency: Duration,
     /// Whether calls were late in the last round, or more were offered than fit their timeout.
     is_overloaded: bool,
+    /// The highest rate since the last lenient round. `None` once a longer queue is known not to help.
+    best_rate: Option<Work>,
     /// Whether the latency has ever been too high.
     has_been_late: bool,
     /// Whether the latency has risen under load since the window was last idle.
@@ -284,7 +286,10 @@ impl Window {
         let round = mem::take(&mut self.round);
         (self.round.started_at, self.round.initial, self.round.peak) = (now, self.open, self.open);
         self.path.round_trip = round_trip;
-        self.path.end_round(&round, self.rate_of(&round, now), conflicts);
+        let rate = self.rate_of(&round, now);
+        self.path.end_round(&round, rate, conflicts);
+        self.best_rate =
+            if self.is_lenient() { Some(rate) } else { self.best_rate.map(|best| best.max(rate)) };
         // The calls from before a drain say nothing about its effect.
         if round.slow.count == 0 && round.drained.count > 0 {
             return;
@@ -313,7 +318,7 @@ impl Window {
         } else if latency > allowed_latency && !self.is_lenient() {
             self.has_been_late = true;
             if self.exceeds_minimum(round.peak) {
-                self.begin_drain(now);
+                self.begin_drain(now, round.peak);
             }
         }
     }
@@ -333,6 +338,17 @@ impl Window {
         let is_still_full = round.was_full && !self.is_lenient();
         let needs_short_queue = self.is_overloaded || will_be_late || is_contended || is_still_full;
         self.phase = if needs_short_queue { Phase::Probing } else { Phase::Lenient };
+        // Calls that share work complete faster the more of them are open, so cuts can sustain an overload
+        // that a few late calls began. Retries inflate the demand.
+        let timeout = self.path.timeout.as_secs_f64();
+        self.best_rate.take_if(|best| will_be_late || demand > 1.5 * best.calls * timeout);
+        let lost_rate = self.best_rate.filter(|best| self.path.rate.calls < best.calls / 2.0);
+        if let Some(rate) =
+            lost_rate.filter(|_| is_still_full && !is_contended && self.sharer_count() == 1)
+        {
+            (self.path.rate, self.path.capacity) = (rate, rate);
+            (self.phase, self.is_overloaded) = (Phase::Lenient, false);
+        }
     }
 
     fn is_round_over(&self, now: Time, is_idle: bool) -> bool {
@@ -366,6 +382,12 @@ impl Window {
         if matches!(self.phase, Phase::Draining { .. }) || !self.exceeds_minimum(round.peak) {
             // This is the base. A lost packet delays the calls behind it by a round trip, which is no queue.
             self.allowed_latency = latency * 3 / 2 + allowance / 2 + self.path.round_trip;
+            // The few calls that are always admitted may be a queue, and so may those of other groups.
+            let is_own_base = self.limit.calls > 2.0 * self.calls_min() && self.sharer_count() == 1;
+            if self.has_been_late && is_own_base && self.path.has_slowed() {
+                (self.path.lowest_latency, self.has_seen_queue) = (Default::default(), false);
+                self.path.lowest_latency.add(now, latency);
+            }
         }
         let allowed_max = self.path.allowed_max(self.sharer_count() > 1);
         self.allowed_latency = self.allowed_latency.min(allowed_max).max(allowance);
@@ -374,15 +396,16 @@ impl Window {
             && latency <= self.allowed_latency
         {
             // The path is slow, not full. But the earlier limit may have been far too high for it.
-            let limit_max = self.path.work_for(2 * self.allowed_latency);
+            let limit_max =
+                self.path.work_for((2 * self.allowed_latency).min(self.path.timeout * 3 / 4));
             self.limit = self.limit.max(previous_limit.min(limit_max));
         }
     }
 
     /// Cuts the limit so far that the next round shows the base.
-    fn begin_drain(&mut self, now: Time) {
+    fn begin_drain(&mut self, now: Time, peak: Work) {
         let (path, allowed_latency) = (&self.path, self.allowed_latency);
-        self.phase = Phase::Draining { started_at: now, previous_limit: self.limit };
+        self.phase = Phase::Draining { started_at: now, previous_limit: self.limit.max(peak) };
         let without_loss = allowed_latency - path.round_trip.min(allowed_latency / 2);
         // Less than the base empties the queue. Far less would leave a long link idle.
         let base = path.lowest_latency.get().min(allowed_latency).min(3 * path.round_trip);

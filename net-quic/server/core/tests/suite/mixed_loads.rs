@@ -419,3 +419,60 @@ mixed_load_tests! {
     in_shards: OverShards, |shards| sharded::Options { shards, ..Default::default() }, false, [LIGHT_LOAD_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
     in_groups: Raft, |_| Default::default(), true, [IMPORT_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
 }
+
+/// Concurrent reads of a key share one round of Paxos, so a short queue has a third of the rate of a long one.
+#[test]
+#[ignore = "long tier: too slow without optimization"]
+fn reads_that_share_their_work_keep_their_rate() {
+    let read_count = |seed, has_admission| {
+        Simulation::new(seed).check(async move |world| {
+            let delay = 10 * MILLISECOND;
+            let conditions = Conditions {
+                delay,
+                jitter: Duration::ZERO,
+                later_delay: delay,
+                has_loss: false,
+                bytes_per_second: 250_000,
+                call_time: Duration::ZERO,
+            };
+            let options = |_| Default::default();
+            let cluster =
+                Cluster::start::<Paxos>(&world, options, false, &conditions, has_admission).await;
+            let mut sessions = Vec::new();
+            for _ in 0..64 {
+                sessions.push(cluster.shared_client.session(60 * SECOND).await.unwrap());
+            }
+            for key in 0..8 {
+                sessions[0]
+                    .call(cluster.workload.write(key, &vec![7; 10_000].into()))
+                    .await
+                    .unwrap();
+            }
+            let measured = Instant::now() + 6 * SECOND..Instant::now() + 12 * SECOND;
+            let mut callers = JoinSet::new();
+            for (caller, mut session) in (0..).zip(sessions) {
+                let (workload, measured) = (cluster.workload, measured.clone());
+                let keys: Vec<_> = (0..100).map(|_| world.random(0..=7)).collect();
+                // The first calls of some callers are late.
+                session.patience = if caller < 8 { SECOND * 3 / 5 } else { SECOND * 6 / 5 };
+                callers.spawn(async move {
+                    let mut count = 0;
+                    for key in keys.into_iter().take_while(|_| Instant::now() < measured.end) {
+                        let result = session.call(workload.read(key).unwrap()).await;
+                        count += u32::from(result.is_ok() && measured.contains(&Instant::now()));
+                        if Instant::now() + 4 * SECOND > measured.start {
+                            session.patience = SECOND * 6 / 5;
+                        }
+                    }
+                    count
+                });
+            }
+            callers.join_all().await.into_iter().sum::<u32>()
+        })
+    };
+    for seed in seeds("MIXED_SEEDS", &[0, 1]) {
+        let (control, count) = (read_count(seed, false), read_count(seed, true));
+        println!("seed {seed}: {count} reads, and {control} without admission");
+        assert!(5 * count >= 4 * control);
+    }
+}
