@@ -206,7 +206,10 @@ async fn nodes_report_their_health() {
     assert!(wait_for_status(monitor_addresses[0], "GET /readyz", 503).contains("no leader"));
     cluster.start_node(2, program);
     cluster.start_node(3, program);
-    wait_for_status(monitor_addresses[0], "GET /readyz", 200);
+    // Two nodes can serve the whole load before the third has heard of the leader.
+    for address in monitor_addresses {
+        wait_for_status(address, "GET /readyz", 200);
+    }
     let load = Load::start(cluster.client("client"));
     load.wait_for_writes(50).await;
     let write_count = load.finish().await;
