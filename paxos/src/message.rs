@@ -36,7 +36,8 @@ pub struct ReadId {
     pub boot: Boot,
     /// The number of the read within that incarnation.
     pub number: u64,
-    /// The round of the read, starting at 1.
+    /// The round of the read in the lower 32 bits, starting at 1. The upper bits hold a version whose
+    /// chosen value the reader knows, or zero.
     pub round: u64,
 }
 
@@ -44,8 +45,8 @@ pub struct ReadId {
 /// has are reserved. Only the conversions below know them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
-    /// A round of a read.
-    Read { number: u64, round: u64 },
+    /// A round of a read. The reader needs no value of `known_version` or an older one.
+    Read { number: u64, round: u32, known_version: u32 },
     /// Asks whether the receiver is sticky. A node that is not echoes it. See
     /// `extensions/sticky.rs`.
     StickyQuestion,
@@ -63,7 +64,9 @@ const LOSS_PROBE_READ_NUMBER: u64 = u64::MAX;
 impl ReadId {
     pub(crate) const fn new(boot: Boot, purpose: Purpose) -> Self {
         let (number, round) = match purpose {
-            Purpose::Read { number, round } => (number, round),
+            Purpose::Read { number, round, known_version } => {
+                (number, (known_version as u64) << 32 | round as u64)
+            }
             Purpose::StickyQuestion => (NEGOTIATION_READ_NUMBER, QUESTION_ROUND),
             Purpose::StickyConsent => (NEGOTIATION_READ_NUMBER, CONSENT_ROUND),
             Purpose::LossProbe { probe_number } => (LOSS_PROBE_READ_NUMBER, probe_number),
@@ -76,7 +79,9 @@ impl ReadId {
             (NEGOTIATION_READ_NUMBER, CONSENT_ROUND) => Purpose::StickyConsent,
             (NEGOTIATION_READ_NUMBER, _) => Purpose::StickyQuestion,
             (LOSS_PROBE_READ_NUMBER, probe_number) => Purpose::LossProbe { probe_number },
-            (number, round) => Purpose::Read { number, round },
+            (number, round) => {
+                Purpose::Read { number, round: round as u32, known_version: (round >> 32) as u32 }
+            }
         }
     }
 }
@@ -177,7 +182,8 @@ pub enum Message {
         /// The newest version in which the sender participates. A reader may conclude that the
         /// previous version is chosen.
         version: Version,
-        /// The sender's acceptance of its newest accepted version.
+        /// The sender's acceptance of its newest accepted version. Omitted if `read` says that the
+        /// reader knows that version or a newer one.
         accepted: Option<(Version, Acceptance)>,
         /// Whether the sender knows that the value in `accepted` is chosen.
         chosen: bool,
@@ -208,7 +214,8 @@ mod tests {
     #[test]
     fn each_purpose_keeps_its_numbers_on_the_wire() {
         for (purpose, number, round) in [
-            (Purpose::Read { number: 1, round: 1 }, 1, 1),
+            (Purpose::Read { number: 1, round: 1, known_version: 0 }, 1, 1),
+            (Purpose::Read { number: 1, round: 2, known_version: 3 }, 1, 0x3_0000_0002),
             (Purpose::StickyQuestion, 0, 0),
             (Purpose::StickyConsent, 0, 1),
             (Purpose::LossProbe { probe_number: 7 }, u64::MAX, 7),

@@ -27,11 +27,18 @@
 //!
 //! A read never returns a value that is accepted but possibly not chosen, because a later read
 //! could miss that value.
+//!
+//! # Values that the reader already has
+//!
+//! A query names the version K that the reader has learned, and an acceptor omits an acceptance of K
+//! or an older version. The reader puts K's value in its place. That is the report that the acceptor
+//! would have sent after a `Chosen` for K, so the rules above hold. Otherwise the readers of a large
+//! value would fill the links, ahead of the write that replaces it.
 
 use crate::{
     Message, Paxos, Timer,
     acceptor::is_valid_proposal,
-    learner::LearnSource,
+    learner::{LearnSource, LearnedValue},
     message::{Acceptance, Purpose, ReadId},
     node::PendingOperation,
     proposer::{LocalResponse, OWN_BALLOT_AUTHORITY},
@@ -57,6 +64,8 @@ pub(crate) struct Read {
     key: Key,
     token: Token,
     id: ReadId,
+    /// The value that `id` names. The learner may forget it during the round.
+    known_value: Option<LearnedValue>,
     /// A version known to have been chosen before this round began.
     chosen_floor: Version,
     contacted_peers: Tally,
@@ -115,7 +124,8 @@ impl Paxos {
         let read = Read {
             key,
             token,
-            id: ReadId::new(self.boot, Purpose::Read { number: read_number, round: 0 }),
+            id: ReadId { boot: self.boot, number: read_number, round: 0 },
+            known_value: None,
             chosen_floor: Version::ZERO,
             contacted_peers: Tally::EMPTY,
             responders: Tally::EMPTY,
@@ -139,7 +149,16 @@ impl Paxos {
         let Some(read) = self.reads.get_mut(&read_number) else {
             return;
         };
-        read.id.round += 1;
+        let learned = self.slots.get(&read.key).and_then(|slot| slot.learned.as_ref());
+        // A version that does not fit is not named, so acceptors send its value.
+        let known_version = learned.and_then(|learned| u32::try_from(learned.version.0).ok());
+        read.known_value = known_version.and(learned).cloned();
+        let purpose = Purpose::Read {
+            number: read_number,
+            round: (read.id.round as u32).wrapping_add(1),
+            known_version: known_version.unwrap_or(0),
+        };
+        read.id = ReadId::new(self.boot, purpose);
         read.request_position = self.loss_detector.begin_request(read_number);
         read.chosen_floor = read.chosen_floor.max(chosen_floor);
         read.responders = Tally::EMPTY;
@@ -194,7 +213,11 @@ impl Paxos {
         read_id: ReadId,
         effects: &mut Effects<Self>,
     ) {
-        let Report { version, accepted, chosen } = self.local_report(&key);
+        let Report { version, mut accepted, chosen } = self.local_report(&key);
+        if let Purpose::Read { known_version, .. } = read_id.purpose() {
+            accepted.take_if(|(version, _)| version.0 <= u64::from(known_version));
+        }
+        let chosen = chosen && accepted.is_some();
         let message = Message::Report { key, read: read_id, version, accepted, chosen };
         effects.send(from, message);
     }
@@ -203,7 +226,7 @@ impl Paxos {
         &mut self,
         from: NodeId,
         read_id: ReadId,
-        report: Report,
+        mut report: Report,
         effects: &mut Effects<Self>,
     ) {
         let is_valid = report.version.0 < 1 << 62
@@ -219,6 +242,10 @@ impl Paxos {
         else {
             return; // The report is for an older round or incarnation, or a finished read.
         };
+        if let (None, Some(known)) = (&report.accepted, &read.known_value) {
+            let accepted = Some((known.version, known.acceptance.clone()));
+            report = Report { version: report.version.max(known.version), accepted, chosen: true };
+        }
         if read.responders.add(members, from) {
             read.reports.push((from, report));
             self.advance_read(read_id.number, effects);

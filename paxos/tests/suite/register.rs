@@ -22,6 +22,45 @@ fn an_uncontended_read_takes_one_round_trip() {
     assert_eq!(cluster[2].writes, writes_before);
 }
 
+/// Acceptors send only a value that is newer than the reader's.
+#[test]
+fn a_read_does_not_fetch_the_value_that_it_knows() {
+    let mut cluster = cluster(3);
+    cluster.propose(1, "x");
+    cluster.settle();
+    let token = cluster.read(3);
+    cluster.deliver(3, 2, "Query");
+    let report = cluster.take_message(2, 3, "Report");
+    assert!(matches!(report, Message::Report { accepted: None, .. }), "{report:?}");
+    cluster.inject_message(2, 3, report);
+    assert_eq!(cluster.read_result(3, token), Some((1, &b"x"[..])));
+
+    cluster.network.clear();
+    cluster.propose_version(1, 2, "y");
+    for (from, to, kind) in [(1, 2, "Prepare"), (2, 1, "Promise"), (1, 2, "Accept")] {
+        cluster.deliver(from, to, kind);
+    }
+    cluster.deliver(2, 1, "Accepted");
+    cluster.network.clear();
+    let token = cluster.read(3);
+    cluster.settle();
+    assert_eq!(cluster.read_result(3, token), Some((2, &b"y"[..])));
+}
+
+/// An acceptor of release 0.1.5 echoes the read's ID, and always sends its value.
+#[test]
+fn a_read_accepts_a_report_with_the_value_that_it_knows() {
+    let mut cluster = cluster(3);
+    cluster.propose(1, "x");
+    cluster.settle();
+    let token = cluster.read(3);
+    let Message::Query { key, read } = cluster.take_message(3, 2, "Query") else { unreachable!() };
+    let version = Version(1);
+    let accepted = Some((version, paxos::Acceptance { ballot: ballot(1, 1), value: bytes("x") }));
+    cluster.inject_message(2, 3, Message::Report { key, read, version, accepted, chosen: true });
+    assert_eq!(cluster.read_result(3, token), Some((1, &b"x"[..])));
+}
+
 /// A quorum that reports one ballot is proof enough after all nodes have forgotten the learned
 /// value.
 #[test]

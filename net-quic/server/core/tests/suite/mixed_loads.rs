@@ -408,8 +408,7 @@ macro_rules! mixed_load_tests {
 }
 
 mixed_load_tests! {
-    // Paxos is known to miss `LARGE_HOT_VALUE_SEED`: see `docs/internals/simulator.md`.
-    in_paxos: Paxos, |_| Default::default(), false, [IMPORT_SEED], [HOT_READERS_SEED];
+    in_paxos: Paxos, |_| Default::default(), false, [IMPORT_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
     in_multipaxos: MultiPaxos, |_| Default::default(), false, [IMPORT_SEED, LONG_QUEUE_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, LATE_RESPONSES_SEED];
     in_raft: Raft, |_| Default::default(), false, [IMPORT_SEED, SMALL_WRITES_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, JITTER_SEED];
     in_twophase: TwoPhase, |_| Default::default(), false, [LIGHT_LOAD_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
@@ -420,7 +419,7 @@ mixed_load_tests! {
     in_groups: Raft, |_| Default::default(), true, [IMPORT_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
 }
 
-/// Concurrent reads of a key share one round of Paxos, so a short queue has a third of the rate of a long one.
+/// Concurrent reads of a key share one reply of its shard, so a short queue has a lower rate than a long one.
 #[test]
 #[ignore = "long tier: too slow without optimization"]
 fn reads_that_share_their_work_keep_their_rate() {
@@ -435,9 +434,10 @@ fn reads_that_share_their_work_keep_their_rate() {
                 bytes_per_second: 250_000,
                 call_time: Duration::ZERO,
             };
-            let options = |_| Default::default();
+            let options = |_| sharded::Options { shards: 6, ..Default::default() };
             let cluster =
-                Cluster::start::<Paxos>(&world, options, false, &conditions, has_admission).await;
+                Cluster::start::<OverShards>(&world, options, false, &conditions, has_admission)
+                    .await;
             let mut sessions = Vec::new();
             for _ in 0..64 {
                 sessions.push(cluster.shared_client.session(60 * SECOND).await.unwrap());
