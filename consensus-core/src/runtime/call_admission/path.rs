@@ -90,13 +90,13 @@ impl Path {
         let earlier_count = mem::replace(&mut self.conflict_count, conflict_count);
         let new_conflicts = conflict_count.saturating_sub(earlier_count);
         self.has_conflicts = new_conflicts as f64 > round.completed.calls * CONFLICT_SHARE_MAX;
+        // Aborts that took no time say nothing about what the path carries.
+        let prompt = round.completed.calls - f64::from(round.slow.count + round.drained.count);
+        let rate = rate * (1.0 - prompt.min(new_conflicts as f64) / round.completed.calls);
         // If even the mean call was late, the earlier rate was that of cheaper calls.
         let is_late = round.slow.get().max(round.drained.get()) > self.timeout * 3 / 4;
         self.rate = if is_late { rate } else { rate.max(self.rate * RATE_DECAY) };
-        // Aborts that took no time say nothing about what the path carries.
-        let prompt = round.completed.calls - f64::from(round.slow.count + round.drained.count);
-        let free_share = prompt.min(new_conflicts as f64) / round.completed.calls;
-        self.capacity = self.capacity.max(self.rate * (1.0 - free_share));
+        self.capacity = self.capacity.max(self.rate);
     }
 
     /// A round with a queue shows all that the path can carry. A stall completes little too, but it

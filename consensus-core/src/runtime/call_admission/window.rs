@@ -339,13 +339,12 @@ impl Window {
         let needs_short_queue = self.is_overloaded || will_be_late || is_contended || is_still_full;
         self.phase = if needs_short_queue { Phase::Probing } else { Phase::Lenient };
         // Calls that share work complete faster the more of them are open, so cuts can sustain an overload
-        // that a few late calls began. Retries inflate the demand.
-        let timeout = self.path.timeout.as_secs_f64();
-        self.best_rate.take_if(|best| will_be_late || demand > 1.5 * best.calls * timeout);
+        // that a few late calls began. Retries inflate the demand, and aborts the rate.
+        let (timeout, is_futile) = (self.path.timeout, will_be_late || self.path.has_conflicts);
+        self.best_rate
+            .take_if(|best| is_futile || demand > 1.5 * best.calls * timeout.as_secs_f64());
         let lost_rate = self.best_rate.filter(|best| self.path.rate.calls < best.calls / 2.0);
-        if let Some(rate) =
-            lost_rate.filter(|_| is_still_full && !is_contended && self.sharer_count() == 1)
-        {
+        if let Some(rate) = lost_rate.filter(|_| is_still_full && self.sharer_count() == 1) {
             (self.path.rate, self.path.capacity) = (rate, rate);
             (self.phase, self.is_overloaded) = (Phase::Lenient, false);
         }

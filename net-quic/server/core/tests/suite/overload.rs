@@ -295,7 +295,8 @@ async fn overload(
 /// Seeds that have found a bug: a long queue in the client, and one that groups share; elections on a
 /// link that drops packets; room for large calls that only small ones had earned; bursts in both
 /// directions of a long, thin link; sessions that open fast beside a slow application; calls that reach
-/// the node with most of their timeout spent; a follower that falls behind on a shared uplink.
+/// the node with most of their timeout spent; a follower that falls behind on a shared uplink; aborts
+/// that pass for capacity, and that undo a cut.
 const THIN_CLIENT_LINK_SEED: u64 = 11;
 const SHARED_QUEUE_SEED: u64 = 4;
 const DROPPING_LINK_SEED: u64 = 12;
@@ -304,6 +305,8 @@ const LONG_THIN_LINK_SEED: u64 = 19;
 const FAST_SESSIONS_SEED: u64 = 2_085;
 const SPENT_TIMEOUT_SEED: u64 = 1_001;
 const UNEVEN_UPLINK_SEED: u64 = 171_094;
+const PROMPT_ABORTS_SEED: u64 = 210_002;
+const UNDONE_CUT_SEED: u64 = 210_087;
 /// This seed, and every eighth after it, has an application that takes 10 to 100 ms per call.
 const SLOW_APPLICATION_SEED: u64 = 5;
 
@@ -371,7 +374,7 @@ fn raft_survives_overload() {
 #[test]
 #[ignore = "long tier: too slow without optimization"]
 fn twophase_survives_overload() {
-    survives_with_defaults::<TwoPhase>(&[SLOW_APPLICATION_SEED]);
+    survives_with_defaults::<TwoPhase>(&[SLOW_APPLICATION_SEED, UNDONE_CUT_SEED]);
 }
 
 #[test]
@@ -379,7 +382,7 @@ fn twophase_survives_overload() {
 fn threephase_survives_overload() {
     // Classic mode assumes bounded delays, which a full link does not have.
     let options = |_| threephase::Options { mode: threephase::Mode::Quorum, ..Default::default() };
-    survives_overload::<ThreePhase>(options, false, &[SPENT_TIMEOUT_SEED]);
+    survives_overload::<ThreePhase>(options, false, &[SPENT_TIMEOUT_SEED, PROMPT_ABORTS_SEED]);
 }
 
 #[test]
