@@ -12,7 +12,7 @@
 //! | none: a key that this node has never seen is taken for new | proposing version 1 | the same |
 //!
 //! A mismatch is never reported from the cache. Calls on one key run one at a time in arrival
-//! order, and consecutive gets share one read.
+//! order, and consecutive gets share one read. After a caller has left, the newest call is next.
 //!
 //! # Which value was chosen
 //!
@@ -53,7 +53,7 @@ use crate::{
     sorted::SequenceMap,
     util::{arena::Arena, short_list::ShortList},
 };
-use alloc::vec::Vec;
+use alloc::{collections::BTreeSet, vec::Vec};
 use bytes::Bytes;
 use cache::{Cache, Lookup};
 use core::time::Duration;
@@ -104,6 +104,8 @@ pub struct RegisterService {
     pending_calls: HashedMap<CallId, (Key, usize)>,
     /// The sum of those sizes.
     pending_bytes: usize,
+    /// The waiting calls that [`Service::next_blocked_call`] has not returned yet.
+    blocked_calls: BTreeSet<CallId>,
     cache: Cache,
     arena: Arena,
 }
@@ -133,6 +135,7 @@ impl RegisterService {
             requests: SequenceMap::new(),
             pending_calls: HashedMap::new(),
             pending_bytes: 0,
+            blocked_calls: BTreeSet::new(),
             cache: Cache::new(limits.cached_keys_max),
             arena: Arena::new(),
         }
@@ -185,23 +188,27 @@ impl RegisterService {
             identity,
             kind,
             arrived_at: sink.now,
+            is_blocked: false,
             is_proposed: false,
             unresolved_version: None,
         };
         // A key has a queue only while a request is in flight.
         match self.queues.get_mut(&key) {
-            Some(queue) => queue.waiting_jobs.push_back(job),
+            Some(queue) => self.blocked_calls.extend(queue.push(job)),
             None => self.start_job(&key, job, sink),
         }
     }
 
-    /// Starts the first queued call on `key`, unless one is already running.
+    /// Starts the next queued call on `key`, unless one is already running.
     fn start_next_job(&mut self, key: &Key, sink: &mut Sink<'_>) {
         // Loop, because some calls complete immediately.
-        while let Some(queue) = self.queues.get_mut(key)
-            && queue.in_flight.is_none()
-        {
-            let Some(job) = queue.waiting_jobs.pop_front() else {
+        while let Some(queue) = self.queues.get_mut(key) {
+            if queue.in_flight.is_some() {
+                // The driver abandons a call that is reported again after its deadline.
+                let oldest_job = queue.waiting_jobs.iter().find(|job| job.is_blocked);
+                return self.blocked_calls.extend(oldest_job.map(|job| job.id));
+            }
+            let Some(job) = queue.take_next_job() else {
                 self.queues.remove(key);
                 return;
             };
@@ -322,6 +329,7 @@ impl RegisterService {
     fn remove_call(&mut self, id: CallId) -> Option<Key> {
         let (key, value_bytes) = self.pending_calls.remove(&id)?;
         self.pending_bytes -= value_bytes;
+        self.blocked_calls.remove(&id);
         Some(key)
     }
 
@@ -521,7 +529,7 @@ impl RegisterService {
         let Some(queue) = self.queues.get_mut(&key) else {
             return;
         };
-        queue.waiting_jobs.retain(|job| job.id != id);
+        queue.abandon(id);
         if let Some(token) = queue.in_flight
             && let Some((_, in_flight)) = self.requests.get_mut(&token)
         {
@@ -591,6 +599,10 @@ where
 
     fn event(&mut self, now: Time, event: Event, out: &mut Outbox<P>) {
         self.on_event(event, &mut Sink::new(out, now));
+    }
+
+    fn next_blocked_call(&mut self) -> Option<CallId> {
+        self.blocked_calls.pop_first()
     }
 
     fn abandon(&mut self, now: Time, id: CallId, out: &mut Outbox<P>) {

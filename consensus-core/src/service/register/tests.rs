@@ -361,6 +361,33 @@ fn an_abandoned_call_is_cancelled_and_the_next_one_starts() {
 }
 
 #[test]
+fn waiting_calls_give_up_their_room_except_the_newest_write() {
+    let mut fixture = new_fixture(1);
+    let operations = [put("a"), put("b"), Operation::Get { key: KEY }, put("c")];
+    let calls = operations.map(|operation| fixture.call(&operation));
+    let take_blocked = |fixture: &mut Fixture| {
+        let next_blocked = || Service::<StubProtocol>::next_blocked_call(&mut fixture.service);
+        Vec::from_iter(core::iter::from_fn(next_blocked))
+    };
+    assert_eq!(take_blocked(&mut fixture), calls[1..3]);
+    let (token, version, value) = fixture.expect_proposal();
+    fixture.deliver_chosen(Some(token), version, &value);
+    assert_eq!(take_blocked(&mut fixture), [calls[2]], "the driver checks the oldest's deadline");
+}
+
+#[test]
+fn the_newest_call_is_next_after_a_caller_has_left() {
+    let mut fixture = new_fixture(1);
+    let calls = ["a", "b", "c", "d", "e"].map(|value| fixture.call(&put(value)));
+    Service::abandon(&mut fixture.service, Time::ZERO, calls[1], &mut fixture.out);
+    for expected_value in ["a", "e", "c", "d"] {
+        let (token, version, value) = fixture.expect_proposal();
+        assert_eq!(Envelope::payload(&value), expected_value);
+        fixture.deliver_chosen(Some(token), version, &value);
+    }
+}
+
+#[test]
 fn excess_oversized_and_malformed_calls_are_rejected() {
     let limits = Limits { calls_max: 1, value_bytes_max: 3, ..Limits::default() };
     let mut fixture = fixture_with(1, limits);
