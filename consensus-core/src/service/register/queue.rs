@@ -1,4 +1,4 @@
-//! The queue of calls on one key: one runs while the others wait in arrival order.
+//! The queue of calls on one key: one runs while the others wait.
 
 use super::envelope::Identity;
 use crate::{
