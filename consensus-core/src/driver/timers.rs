@@ -117,6 +117,14 @@ impl<T: Copy + Ord, D: Deadlines<T>> TimerQueue<T, D> {
         self.heap.peek().map(|Reverse((deadline, _))| *deadline)
     }
 
+    /// All pending timers in the order in which they expire.
+    pub(crate) fn pending(&self) -> impl Iterator<Item = (Time, T)> + use<T, D> {
+        let pending_timers = self.deadlines.entries().map(|(timer, deadline)| (deadline, timer));
+        let mut pending_timers: Vec<_> = pending_timers.collect();
+        pending_timers.sort_unstable();
+        pending_timers.into_iter()
+    }
+
     pub(crate) fn pop(&mut self, now: Time) -> Option<T> {
         let Reverse((deadline, timer)) = *self.heap.peek()?;
         if deadline > now {
@@ -164,11 +172,7 @@ impl<T: Copy + Ord> Timers<T> {
 
     /// All pending timers in the order in which they expire.
     pub fn iter(&self) -> impl Iterator<Item = (Time, T)> + '_ {
-        let pending_timers =
-            self.queue.deadlines.entries().map(|(timer, deadline)| (deadline, timer));
-        let mut pending_timers: Vec<_> = pending_timers.collect();
-        pending_timers.sort_unstable();
-        pending_timers.into_iter()
+        self.queue.pending()
     }
 }
 

@@ -519,6 +519,10 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 }
             }
         }
+        let delay_of = |peer| self.outbound.transport.congestion_delay(peer);
+        if let Some(rise) = self.timeout_scaler.sample_congestion(now, delay_of) {
+            self.stretched_timers.lengthen(rise, &mut self.timers, A::is_stretched);
+        }
         // Timers come after messages. After a pause, the protocol then sees the heartbeats that
         // were waiting before it sees its election timeout.
         while let Some(timer) = self.timers.pop(now) {

@@ -70,7 +70,6 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
     /// Applies the batch's timer changes, stretching the delays to fit the measured round trips.
     fn set_timers(&mut self, now: Time) {
         let transport = &self.outbound.transport;
-        self.timeout_scaler.sample_congestion(now, |peer| transport.congestion_delay(peer));
         if self.timeout_scaler.is_due(now) {
             let round_trips = transport.round_trips();
             self.timeout_scaler.leader = self.protocol.leader();

@@ -1,6 +1,8 @@
-//! Shortens pending timers when the long round trip that stretched them has ended.
+//! Adapts pending timers when the links change.
 //!
-//! A spike in latency deposes the leader, and then stretches the election timers to many seconds.
+//! A link can fill within one timeout, which was set for an idle link and would depose the leader.
+//!
+//! A spike in latency does depose it, and then stretches the election timers to many seconds.
 //! The group must not wait for those once its links are fast again.
 
 use crate::{Time, driver::timers::TimerQueue, runtime::timing::timeout_scaler::TimeoutScaler};
@@ -52,6 +54,22 @@ impl<T: Copy + Ord + Hash> StretchedTimers<T> {
     #[inline]
     pub(in crate::runtime) fn next_sample(&self, scaler: &TimeoutScaler) -> Option<Time> {
         (!self.0.is_empty()).then(|| scaler.resample_at())
+    }
+
+    /// Postpones the timeouts that were pending at `sampled_at`, after which the delay of a link rose
+    /// by `rise`. Timeouts allow three times the delay, but a short timer stays short.
+    #[cold]
+    pub(in crate::runtime) fn lengthen(
+        &mut self,
+        (sampled_at, rise): (Time, Duration),
+        queue: &mut TimerQueue<T>,
+        is_timeout: impl Fn(T) -> bool,
+    ) {
+        for (deadline, timer) in queue.pending().filter(|(_, timer)| is_timeout(*timer)) {
+            let deadline = deadline + 3 * rise.min(deadline.since(sampled_at));
+            queue.set(timer, deadline);
+            self.0.entry(timer).and_modify(|stretched| stretched.deadline = deadline);
+        }
     }
 
     /// Restarts the timers whose round trip has halved, if they then expire sooner. Each gets a

@@ -12,7 +12,8 @@
 //! Measurements from before a group quiesced are stale when it wakes, so only the first new sample
 //! counts then.
 //!
-//! A full link that drops packets adds its [delay](crate::runtime::Transport::congestion_delay) at once.
+//! A full link that drops packets adds its [delay](crate::runtime::Transport::congestion_delay) at once,
+//! also to pending timers.
 //!
 //! If a protocol's heartbeats wait for the disk, two of this node's sync times are added to the
 //! round trip, one for each end. The timeouts already allow for a disk of ordinary speed, so only
@@ -28,7 +29,10 @@
 use crate::{
     Members, NodeId, Time, Timeouts,
     protocol::round_trip::{ROUND_TRIP_MAX, RoundTripChoice},
-    runtime::{status::awake::AwakeRegistration, timing::timeouts::ConfiguredTimeouts},
+    runtime::{
+        status::awake::AwakeRegistration,
+        timing::{recent_minimum::RecentMinimum, timeouts::ConfiguredTimeouts},
+    },
     service::Group,
 };
 use alloc::{sync::Arc, vec::Vec};
@@ -40,7 +44,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The same for its congestion delays. Multi-Paxos gives up a peer after two rounds of this length.
 const CONGESTION_INTERVAL: Duration = Duration::from_millis(50);
 /// A path's round trip is the minimum over the last one to two windows of this length.
-const ROUND_TRIP_WINDOW: Duration = Duration::from_millis(500);
+const ROUND_TRIP_WINDOW_MS: u64 = 500;
 /// How long the last sync times stay valid. An idle node has no newer ones, and its disk may have
 /// recovered.
 const SYNC_SAMPLE_TTL: Duration = Duration::from_secs(60);
@@ -51,36 +55,19 @@ const WARNING_DELAY: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug)]
 struct PeerPath {
     peer: NodeId,
-    /// The minimum of the current window, which started at `window_started_at`, and of the previous
-    /// window.
-    window_minimums: [Duration; 2],
-    window_started_at: Time,
+    round_trips: RecentMinimum<ROUND_TRIP_WINDOW_MS>,
     congestion_delay: Duration,
 }
 
 impl PeerPath {
-    const fn new(peer: NodeId, now: Time, round_trip: Duration) -> Self {
-        Self {
-            peer,
-            window_minimums: [round_trip; 2],
-            window_started_at: now,
-            congestion_delay: Duration::ZERO,
-        }
-    }
-
-    fn measure(&mut self, now: Time, round_trip: Duration) {
-        if now.since(self.window_started_at) >= 2 * ROUND_TRIP_WINDOW {
-            (self.window_minimums, self.window_started_at) = ([round_trip; 2], now);
-        } else if now.since(self.window_started_at) >= ROUND_TRIP_WINDOW {
-            self.window_minimums = [round_trip, self.window_minimums[0]];
-            self.window_started_at = now;
-        } else {
-            self.window_minimums[0] = self.window_minimums[0].min(round_trip);
-        }
+    fn new(peer: NodeId, now: Time, round_trip: Duration) -> Self {
+        let mut round_trips = RecentMinimum::default();
+        round_trips.add(now, round_trip);
+        Self { peer, round_trips, congestion_delay: Duration::ZERO }
     }
 
     fn round_trip(&self) -> Duration {
-        self.window_minimums[0].min(self.window_minimums[1])
+        self.round_trips.get()
     }
 
     /// The time that timeouts allow for a response.
@@ -140,7 +127,10 @@ pub(in crate::runtime) struct TimeoutScaler {
     pub(in crate::runtime) leader: Option<NodeId>,
     paths: Vec<PeerPath>,
     next_sample_at: Time,
-    next_congestion_sample_at: Time,
+    congestion_sampled_at: Time,
+    /// The longest recent congestion delay, and when it was last reached. A delay that comes and goes
+    /// must not postpone a timer for ever.
+    congestion_peak: (Duration, Time),
     timeout_factor: f64,
     /// The factor by which the number of awake groups lengthens heartbeat periods.
     period_factor: f64,
@@ -172,7 +162,8 @@ impl TimeoutScaler {
             leader: None,
             paths: Vec::new(),
             next_sample_at: Time::ZERO,
-            next_congestion_sample_at: Time::ZERO,
+            congestion_sampled_at: Time::ZERO,
+            congestion_peak: (Duration::ZERO, Time::ZERO),
             timeout_factor: 1.0,
             period_factor: 1.0,
             adapted_round_trip: Duration::ZERO,
@@ -227,17 +218,18 @@ impl TimeoutScaler {
     }
 
     /// Updates the congestion delay of each known path, for the next [`measure`](Self::measure). A
-    /// longer delay makes that due at once.
+    /// longer delay makes that due at once. Returns the time of the previous sample and the rise, if the
+    /// delay is longer than it has been lately.
     #[inline]
     pub(in crate::runtime) fn sample_congestion(
         &mut self,
         now: Time,
         delay_of: impl Fn(NodeId) -> Duration,
-    ) {
-        if now < self.next_congestion_sample_at {
-            return;
+    ) -> Option<(Time, Duration)> {
+        if now < self.congestion_sampled_at + CONGESTION_INTERVAL {
+            return None;
         }
-        self.next_congestion_sample_at = now + CONGESTION_INTERVAL;
+        let previous_sample_at = core::mem::replace(&mut self.congestion_sampled_at, now);
         for path in &mut self.paths {
             let delay = delay_of(path.peer).min(ROUND_TRIP_MAX);
             if delay > path.congestion_delay {
@@ -245,6 +237,13 @@ impl TimeoutScaler {
             }
             path.congestion_delay = delay;
         }
+        let delay = self.paths.iter().map(|path| path.congestion_delay).max()?;
+        let (peak_delay, reached_at) = self.congestion_peak;
+        if delay >= peak_delay || now.since(reached_at) >= ROUND_TRIP_MAX {
+            self.congestion_peak = (delay, now);
+        }
+        let are_stretched = self.configured_timeouts.as_ref()?.timeouts().are_stretched();
+        (are_stretched && delay > peak_delay).then(|| (previous_sample_at, delay - peak_delay))
     }
 
     /// Updates the factors from the transport's round trips to all connected peers. Returns a
@@ -275,7 +274,7 @@ impl TimeoutScaler {
         self.paths.retain(|path| round_trips.iter().any(|(peer, _)| *peer == path.peer));
         for (peer, round_trip) in round_trips {
             match self.paths.iter_mut().find(|path| path.peer == *peer) {
-                Some(path) => path.measure(now, *round_trip),
+                Some(path) => path.round_trips.add(now, *round_trip),
                 None => self.paths.push(PeerPath::new(*peer, now, *round_trip)),
             }
         }
@@ -485,6 +484,19 @@ mod tests {
             now = now + CONGESTION_INTERVAL;
             scaler.sample_congestion(now, |_| ms(delay_ms));
             assert_eq!(scaler.is_due(now), is_due, "{delay_ms} ms");
+        }
+    }
+
+    #[test]
+    fn a_delay_that_comes_and_goes_postpones_pending_timers_once() {
+        let mut scaler = new_scaler(ELECTION_TIMEOUTS.stretched_when(true));
+        let mut now = Time::ZERO;
+        scaler.measure(now, &[NEAR_PEER]);
+        for (delay_ms, rise_ms) in [(60, Some(60)), (0, None), (60, None), (200, Some(140))] {
+            let previous_sample_at = now;
+            now = now + CONGESTION_INTERVAL;
+            let expected_rise = rise_ms.map(|rise_ms| (previous_sample_at, ms(rise_ms)));
+            assert_eq!(scaler.sample_congestion(now, |_| ms(delay_ms)), expected_rise);
         }
     }
 
