@@ -102,6 +102,7 @@ impl<F: ControllerFactory> ControllerFactory for CountingFactory<F> {
                 round_bytes: 0,
                 previous_bytes: 0,
                 most_bytes: 0,
+                lost_bytes: 0,
             },
             delay_at_loss: watch::Sender::default(),
         })
@@ -116,6 +117,7 @@ struct Delivery {
     previous_bytes: u64,
     /// The best round since the one before the last loss.
     most_bytes: u64,
+    lost_bytes: u64,
 }
 
 impl Delivery {
@@ -123,14 +125,21 @@ impl Delivery {
         if sent >= self.round_started_at {
             self.round_started_at = now;
             self.previous_bytes = mem::take(&mut self.round_bytes);
+            self.lost_bytes = 0;
         }
         self.round_bytes += bytes;
         self.most_bytes = self.most_bytes.max(self.round_bytes);
     }
 
     /// The path may have become slower, so only its latest rounds still count.
-    fn on_loss(&mut self) {
+    fn on_loss(&mut self, bytes: u64) {
         self.most_bytes = self.previous_bytes.max(self.round_bytes);
+        self.lost_bytes += bytes;
+    }
+
+    /// Whether this round has lost a third of its packets. Jitter makes fewer look lost.
+    fn is_flooded(&self, packet_bytes: u64) -> bool {
+        self.lost_bytes > (self.most_bytes / 2).max(3 * packet_bytes)
     }
 }
 
@@ -165,7 +174,7 @@ impl CountingController {
 
     /// Counts from the shortest round trip ever, because a queue may stand for longer than the recent minimum lasts.
     fn delay_of_lost_packet(&self) -> Duration {
-        if self.has_sudden_queue() {
+        if self.has_sudden_queue() || self.delivery.is_flooded(self.pacer.packet_bytes) {
             // The window still floods the link, so the packet will probably be lost again.
             3 * self.latest_round_trip.unwrap_or_default().saturating_sub(self.shortest_round_trip)
         } else {
@@ -241,11 +250,18 @@ impl Controller for CountingController {
         lost_bytes: u64,
     ) {
         let before = self.sample(now);
+        self.delivery.on_loss(lost_bytes);
         self.delay_at_loss.send_replace(self.delay_of_lost_packet());
-        self.delivery.on_loss();
         self.pacer.on_lost(lost_bytes);
-        self.pacer.has_overflowed |= before.has_queue();
         self.inner.on_congestion_event(now, sent, is_persistent, lost_bytes);
+        if before.has_queue() {
+            self.pacer.on_overflow(
+                now,
+                before.queue_delay,
+                self.inner.window(),
+                self.shortest_round_trip,
+            );
+        }
         if self.inner.window() < before.window && before.has_queue() {
             self.cut_unused_window(now);
             self.uplink.report_loss(before);

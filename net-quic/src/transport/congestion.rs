@@ -23,13 +23,13 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
     time::Duration,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 /// The first wire version in which nodes report the delay.
 const REPORTS_SINCE: u8 = 8;
 /// Begins a report: the reserved group ID 2³² − 1, and a kind that no message has.
 const REPORT_TAG: [u8; 6] = [0xff, 0xff, 0xff, 0xff, 0x0f, 0xff];
-/// The shortest time between two reports.
+/// The shortest time between two reports, unless the delay rises.
 const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// A longer queue lasts long enough to be measured as the round trip, or the peer was only paused.
 /// Timeouts allow three times the delay, which covers a message that is lost twice. More would only slow a failover.
@@ -79,16 +79,19 @@ fn expected_delay(queue_delay: Duration, age: Duration) -> Duration {
 
 /// Records the losses on `connection`, and reports them to `peer`.
 pub(crate) async fn watch_losses(shared: &Shared, peer: &Peer, connection: &Connection) -> ! {
+    let mut next_report_at = Instant::now();
     loop {
         // A new path has a new congestion controller.
         let mut delays = acknowledged::delays_at_loss(connection);
         while delays.changed().await.is_ok() {
             let delay = *delays.borrow_and_update();
+            let has_risen = delay.min(DELAY_MAX) > peer.congestion_delay.get() * 5 / 4;
             peer.congestion_delay.record(delay);
-            if peer.version.load(Relaxed) >= REPORTS_SINCE {
+            let is_due = has_risen || next_report_at <= Instant::now();
+            if is_due && peer.version.load(Relaxed) >= REPORTS_SINCE {
+                next_report_at = Instant::now() + REPORT_INTERVAL;
                 send_report(shared, peer, delay);
             }
-            sleep(REPORT_INTERVAL).await;
         }
     }
 }
@@ -117,6 +120,7 @@ pub(crate) fn delay_in(frame: &[u8]) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tokio::time::sleep;
 
     const fn ms(millis: u64) -> Duration {
         Duration::from_millis(millis)

@@ -14,11 +14,13 @@ use tokio::sync::watch;
 const BURST_PACKETS: u32 = 3;
 /// On a faster path, a queue holds quinn's bursts, and timers would be too coarse.
 const INTERVAL_MIN: Duration = Duration::from_millis(4);
+/// A longer delay may come from a paused peer.
+const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Debug)]
 pub(super) struct Pacer {
     /// Only a link that has overflowed is known to be slow.
-    pub(super) has_overflowed: bool,
+    has_overflowed: bool,
     pub(super) packet_bytes: u64,
     /// The time per packet, while the path is paced.
     interval: Option<Duration>,
@@ -27,6 +29,7 @@ pub(super) struct Pacer {
     in_flight_bytes: u64,
     /// When the packets sent so far would have left at an even pace.
     drains_at: Instant,
+    paused_until: Option<Instant>,
     /// When quinn must be woken, because it has no timer for a window that opens by itself.
     wake_at: watch::Sender<Instant>,
 }
@@ -39,6 +42,7 @@ impl Pacer {
             interval: None,
             in_flight_bytes: 0,
             drains_at: now,
+            paused_until: None,
             wake_at: watch::Sender::new(now),
         }
     }
@@ -50,11 +54,29 @@ impl Pacer {
 
     /// Sets the pace to 5/4 of a window per round trip [RFC 9002, section 7.7].
     pub(super) fn set_pace(&mut self, now: Instant, window: u64, round_trip: Duration) {
+        self.paused_until.take_if(|until| *until <= now);
         if self.has_overflowed {
             let interval = round_trip.mul_f64(0.8 * self.packet_bytes as f64 / window as f64);
             self.interval = Some(interval)
                 .filter(|interval| *interval >= INTERVAL_MIN && !self.wake_at.is_closed());
             self.schedule_wake(now);
+        }
+    }
+
+    /// Notes a loss in a queue. Two jumbo packets can fill that of a slow link, and no window is smaller.
+    /// Other connections would lose all their packets for seconds, so a pause lets the queue drain.
+    pub(super) fn on_overflow(
+        &mut self,
+        now: Instant,
+        queue_delay: Duration,
+        window: u64,
+        round_trip: Duration,
+    ) {
+        self.has_overflowed = true;
+        if window <= 4 * self.packet_bytes && queue_delay > round_trip && !self.wake_at.is_closed()
+        {
+            let resumes_at = now + queue_delay.min(PAUSE_MAX);
+            self.wake_at.send_replace(*self.paused_until.get_or_insert(resumes_at));
         }
     }
 
@@ -88,7 +110,10 @@ impl Pacer {
     }
 
     /// The part of `window` that quinn may use now.
-    pub(super) fn limit(&self, window: u64, now: impl FnOnce() -> Instant) -> u64 {
+    pub(super) fn limit(&self, window: u64, now: impl Fn() -> Instant) -> u64 {
+        if self.paused_until.is_some_and(|until| now() < until) {
+            return window.min(self.in_flight_bytes + 1);
+        }
         let Some(interval) = self.interval else {
             return window;
         };
@@ -122,6 +147,18 @@ mod tests {
         // A faster pace leaves less credit for the same backlog.
         pacer.set_pace(start, 2 * WINDOW, LONG_ROUND_TRIP);
         assert_eq!(pacer.limit(WINDOW, || *wake_at.borrow()), 4 * PACKET_BYTES + 1);
+    }
+
+    #[test]
+    fn only_a_window_that_cannot_shrink_pauses_after_an_overflow() {
+        let (start, queue_delay) = (Instant::now(), Duration::from_millis(40));
+        for (window, paused_window) in [(2 * PACKET_BYTES, 1), (WINDOW, WINDOW)] {
+            let mut pacer = Pacer::new(start, PACKET_BYTES);
+            let wake_at = pacer.subscribe();
+            pacer.on_overflow(start, queue_delay, window, queue_delay / 20);
+            assert_eq!(pacer.limit(window, || start), paused_window);
+            assert_eq!(pacer.limit(window, || *wake_at.borrow()), window);
+        }
     }
 
     #[test]
