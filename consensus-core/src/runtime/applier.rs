@@ -471,10 +471,9 @@ impl<A: Algorithm> ServiceRunner<A> {
         }
         self.calls.deliver_responses(responses, &mut self.wakers, on_completed);
         if let Some(now) = admission_time {
-            let round_trip = Duration::from_nanos(self.counters.round_trip_ns.get());
             let conflict_count = self.service.conflict_count();
             for queue in &mut self.admission {
-                queue.on_batch_ended(now, conflict_count, round_trip);
+                queue.on_batch_ended(now, conflict_count);
             }
         }
         self.counters.calls_open.set(self.open_call_count as u64);

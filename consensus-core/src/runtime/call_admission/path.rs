@@ -4,7 +4,7 @@
 //! The path is measured in rounds of about one allowed latency.
 
 use super::work::Work;
-use crate::Time;
+use crate::{Time, runtime::timing::recent_minimum::RecentMinimum};
 use core::{mem, time::Duration};
 
 /// The latency that is allowed on any path. It fills any batch, and is far below the timeouts of
@@ -18,7 +18,7 @@ pub(super) const PROMPT_LATENCY: Duration = Duration::from_millis(25);
 /// How much of a past round's rate still counts in the next.
 const RATE_DECAY: f64 = 0.75;
 /// How long a low latency shows that the path can be fast. BBR keeps its minimum for as long.
-const MINIMUM_PERIOD: Duration = Duration::from_secs(10);
+const MINIMUM_PERIOD_MS: u64 = 10_000;
 /// Conflicts are frequent above this share of the results.
 const CONFLICT_SHARE_MAX: f64 = 1.0 / 16.0;
 
@@ -76,7 +76,7 @@ pub(super) struct Path {
     pub(super) capacity_before_queue: Work,
     /// The mean latency of the last round's slow calls. Zero if it had none.
     pub(super) latency: Duration,
-    pub(super) lowest_latency: RecentMinimum,
+    pub(super) lowest_latency: RecentMinimum<MINIMUM_PERIOD_MS>,
     /// The mean timeout of the latest calls.
     pub(super) timeout: Duration,
     /// The service's total of conflicts at the start of the round.
@@ -85,6 +85,13 @@ pub(super) struct Path {
 }
 
 impl Path {
+    /// Whether only quick aborts have overtaken the open calls. The more keys those lock, the faster the path would seem.
+    pub(super) fn has_only_aborts(&self, round: &Round, conflict_count: u64) -> bool {
+        round.completed.calls <= conflict_count.saturating_sub(self.conflict_count) as f64
+            && round.completed.calls < round.initial.calls
+            && round.slow.get().max(round.drained.get()) < self.latency / 2
+    }
+
     /// Takes the conflicts and the rate from a round that has ended.
     pub(super) fn end_round(&mut self, round: &Round, rate: Work, conflict_count: u64) {
         let earlier_count = mem::replace(&mut self.conflict_count, conflict_count);
@@ -142,28 +149,5 @@ impl Path {
         } else {
             latency_max
         }
-    }
-}
-
-/// The lowest value of the current and the previous [`MINIMUM_PERIOD`].
-#[derive(Debug, Default)]
-pub(super) struct RecentMinimum {
-    current: Option<Duration>,
-    previous: Option<Duration>,
-    period_ends_at: Time,
-}
-
-impl RecentMinimum {
-    pub(super) fn add(&mut self, now: Time, value: Duration) {
-        if self.period_ends_at <= now {
-            self.previous =
-                self.current.take().filter(|_| now < self.period_ends_at + MINIMUM_PERIOD);
-            self.period_ends_at = now + MINIMUM_PERIOD;
-        }
-        self.current = Some(self.current.map_or(value, |minimum| minimum.min(value)));
-    }
-
-    pub(super) fn get(&self) -> Duration {
-        self.current.into_iter().chain(self.previous).min().unwrap_or_default()
     }
 }

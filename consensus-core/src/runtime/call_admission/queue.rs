@@ -89,8 +89,8 @@ impl CallQueue {
         self.window.fit_path(round_trip);
     }
 
-    /// Judges a new call. One that finds room is admitted however late it is, so a wrong
-    /// estimate costs an unloaded node nothing.
+    /// Judges a new call. Without overload, one that finds room is admitted however late it is, so a
+    /// wrong estimate costs nothing.
     #[inline]
     pub(in crate::runtime) fn judge(
         &mut self,
@@ -99,7 +99,9 @@ impl CallQueue {
         deadline: Time,
     ) -> Verdict {
         let timeout = deadline.since(now);
-        let has_room = self.held_count == 0 && self.window.has_room(deadline)
+        let has_room = self.held_count == 0
+            && self.window.has_room(deadline)
+            && !self.window.is_too_late(timeout)
             || self.window.has_room_beside_larger_calls(call.call.body.len());
         if !has_room {
             self.window.on_full();
@@ -285,13 +287,8 @@ impl CallQueue {
     }
 
     /// Ends a batch of calls to [`on_ended`](Self::on_ended). `conflict_count` is the service's
-    /// [total](crate::service::Service::conflict_count), and `round_trip` the longest to a peer.
-    pub(in crate::runtime) fn on_batch_ended(
-        &mut self,
-        now: Time,
-        conflict_count: u64,
-        round_trip: Duration,
-    ) {
-        self.window.adjust(now, self.held_count, conflict_count, round_trip);
+    /// [total](crate::service::Service::conflict_count).
+    pub(in crate::runtime) fn on_batch_ended(&mut self, now: Time, conflict_count: u64) {
+        self.window.adjust(now, self.held_count, conflict_count);
     }
 }

@@ -177,7 +177,7 @@ fn simulate(
         for (admission, has_completions) in groups.iter_mut().zip(has_completions) {
             let round_trip = sources[0].path.round_trip;
             if has_completions {
-                admission.on_batch_ended(now, (locks_met / key_count) as u64, round_trip);
+                admission.on_batch_ended(now, (locks_met / key_count) as u64);
             }
             admission.on_batch_started(round_trip);
             rejected_ids.extend(admission.expire(now));
@@ -330,6 +330,24 @@ fn conflicts_do_not_throttle_a_long_link() {
 }
 
 #[test]
+fn aborts_do_not_open_the_window_to_more_locks() {
+    let mut admission = CallQueue::new(Arc::default());
+    let deadline = Time::ZERO + 5 * SECOND;
+    (0..50).for_each(|id| admission.on_admitted(Time::ZERO, CallId(id), 0, deadline));
+    let mut now = Time::ZERO + 400 * MS;
+    admission.on_ended(now, CallId(0), true);
+    admission.on_batch_ended(now, 0);
+    let time_needed = admission.window.time_needed();
+    for conflict_count in 1..=20 {
+        now = now + 100 * MS;
+        admission.on_admitted(now, CallId(0), 0, deadline);
+        admission.on_ended(now, CallId(0), true);
+        admission.on_batch_ended(now, conflict_count);
+    }
+    assert_eq!(admission.window.time_needed(), time_needed, "the path has not become faster");
+}
+
+#[test]
 fn a_window_that_completes_at_once_is_refilled_in_parts() {
     let mut admission = CallQueue::new(Arc::default());
     let round_trip = 400 * MS;
@@ -337,7 +355,7 @@ fn a_window_that_completes_at_once_is_refilled_in_parts() {
     admission.on_admitted(Time::ZERO, CallId(0), 0, Time::ZERO + SECOND);
     let mut now = Time::ZERO + round_trip;
     admission.on_ended(now, CallId(0), true);
-    admission.on_batch_ended(now, 0, round_trip);
+    admission.on_batch_ended(now, 0);
     for id in 0..1_000 {
         admission.hold(now, queued_call(CallId(id), 0, Bytes::new()), now + 10 * SECOND);
     }
@@ -366,7 +384,7 @@ fn only_a_queue_that_is_far_too_long_serves_its_newest_call() {
             admission.window.on_full();
             now = now + 100 * MS;
             admission.on_ended(now, CallId(0), true);
-            admission.on_batch_ended(now, 0, MS);
+            admission.on_batch_ended(now, 0);
         }
         for id in 0..held_count {
             admission.hold(now, queued_call(CallId(id), 0, Bytes::new()), now + SECOND);
@@ -415,7 +433,7 @@ fn a_window_that_has_carried_small_calls_admits_few_large_ones() {
             admission.on_admitted(now, CallId(0), 0, now + SECOND);
             now = now + MS / 4;
             admission.on_ended(now, CallId(0), true);
-            admission.on_batch_ended(now, 0, MS);
+            admission.on_batch_ended(now, 0);
         }
         count_admitted(&mut admission, now, body_bytes)
     };
@@ -428,7 +446,7 @@ fn patient_calls_start_in_bursts_of_two_seconds() {
     let now = Time::ZERO + 100 * MS;
     (0..20).for_each(|id| admission.on_admitted(Time::ZERO, CallId(id), 0, now + SECOND));
     (0..20).for_each(|id| _ = admission.on_ended(now, CallId(id), true));
-    admission.on_batch_ended(now, 0, MS);
+    admission.on_batch_ended(now, 0);
     let deadline = now + 60 * SECOND;
     let is_admitted = |id: &u64| {
         let verdict = admission.judge(now, &call_of(0), deadline);
@@ -466,7 +484,7 @@ fn small_calls_among_large_ones_reserve_no_room_for_more_large_ones() {
                 admission.on_ended(now, CallId(0), true);
             }
             now = now + 10 * MS;
-            admission.on_batch_ended(now, 0, MS);
+            admission.on_batch_ended(now, 0);
         }
         count_admitted(&mut admission, now, 2_000)
     };
@@ -484,12 +502,12 @@ fn calls_that_complete_together_do_not_inflate_the_rate() {
     for (ids, wait) in [(0..1, 900 * MS), (1..100, 100 * MS)] {
         now = now + wait;
         ids.for_each(|id| _ = admission.on_ended(now, CallId(id), true));
-        admission.on_batch_ended(now, 0, MS);
+        admission.on_batch_ended(now, 0);
     }
     admission.on_admitted(now, CallId(0), 2_000, now + SECOND);
     now = now + 100 * MS;
     admission.on_ended(now, CallId(0), true);
-    admission.on_batch_ended(now, 0, MS);
+    admission.on_batch_ended(now, 0);
     let count = count_admitted(&mut admission, now, 2_000);
     assert!((50..=200).contains(&count), "{count} calls, on a path that completes 100 per second");
 }
@@ -504,10 +522,10 @@ fn the_latency_of_a_past_outage_rejects_no_calls() {
         (0..call_count).for_each(|id| admission.on_admitted(now, CallId(id), 8_000, now + SECOND));
         now = now + latency;
         admission.on_ended(now, CallId(0), true);
-        admission.on_batch_ended(now, 0, MS);
+        admission.on_batch_ended(now, 0);
         let verdict_beside_others = judge(admission, now);
         (1..call_count).for_each(|id| _ = admission.on_ended(now, CallId(id), true));
-        admission.on_batch_ended(now, 0, MS);
+        admission.on_batch_ended(now, 0);
         (verdict_beside_others, judge(admission, now))
     };
     assert_eq!(serve(&mut admission, 8, 5 * SECOND), (Verdict::Reject, Verdict::Admit));
@@ -684,7 +702,7 @@ fn goodput_of_blocking_application(call_time: Duration, factor: u32, timeout: Du
         queue.on_admitted(now, CallId(0), 0, now + SECOND);
         now = now + MS;
         queue.on_ended(now, CallId(0), true);
-        queue.on_batch_ended(now, 0, Duration::ZERO);
+        queue.on_batch_ended(now, 0);
     }
     let start = now;
     let arrival = |id: CallId| start + call_time * id.0 as u32 / factor;
@@ -716,7 +734,7 @@ fn goodput_of_blocking_application(call_time: Duration, factor: u32, timeout: Du
                 served_time += call_time;
             }
         }
-        queue.on_batch_ended(now, 0, Duration::ZERO);
+        queue.on_batch_ended(now, 0);
     }
     served_time.div_duration_f64(15 * SECOND)
 }

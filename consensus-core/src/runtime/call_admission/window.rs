@@ -170,6 +170,11 @@ impl Window {
         }
     }
 
+    /// Whether a call would only take the place of another that has enough time.
+    pub(super) fn is_too_late(&self, timeout: Duration) -> bool {
+        self.is_overloaded && timeout < self.path.latency && !self.is_empty()
+    }
+
     /// Whether `work` is known to take longer than `time`.
     pub(super) fn takes_longer(&self, work: Work, time: Duration) -> bool {
         self.path.rate.calls > 0.0 && work.cost() > self.path.work_for(time).cost()
@@ -263,11 +268,11 @@ impl Window {
     /// Raises the limit of a window that has measured nothing, such as that of a new leader. A long
     /// path holds more calls without a queue, and a window takes longer to grow on it.
     pub(super) fn fit_path(&mut self, round_trip: Duration) {
+        self.path.round_trip = round_trip;
         if self.path.rate.calls == 0.0 && round_trip >= LATENCY_ALLOWED_MIN {
             let factor = (round_trip.as_nanos() / LATENCY_ALLOWED_MIN.as_nanos()) as f64;
             self.limit = self.limit.max(LIMIT_MIN * (factor / self.sharer_count() as f64));
             // Until a call has been measured, the round trip stands for the base.
-            self.path.round_trip = round_trip;
             self.allowed_latency = self.allowed_latency.max(2 * round_trip);
         }
     }
@@ -279,13 +284,14 @@ impl Window {
     }
 
     /// Reconsiders the limit if a round is over. Takes the number of `held` calls, and the total of `conflicts`.
-    pub(super) fn adjust(&mut self, now: Time, held: usize, conflicts: u64, round_trip: Duration) {
-        if !self.is_round_over(now, held == 0 && self.is_empty()) {
+    pub(super) fn adjust(&mut self, now: Time, held: usize, conflicts: u64) {
+        if !self.is_round_over(now, held == 0 && self.is_empty())
+            || self.path.has_only_aborts(&self.round, conflicts)
+        {
             return;
         }
         let round = mem::take(&mut self.round);
         (self.round.started_at, self.round.initial, self.round.peak) = (now, self.open, self.open);
-        self.path.round_trip = round_trip;
         let rate = self.rate_of(&round, now);
         self.path.end_round(&round, rate, conflicts);
         self.best_rate =
