@@ -11,8 +11,8 @@
 //! | the cache of values that the protocol reported | picking the version to propose | the proposal is superseded, and a read follows |
 //! | none: a key that this node has never seen is taken for new | proposing version 1 | the same |
 //!
-//! A mismatch is never reported from the cache. Calls on one key run one at a time in arrival
-//! order, and consecutive gets share one read. After a caller has left, the newest call is next.
+//! A mismatch is never reported from the cache. Writes of one key run one at a time in arrival
+//! order. After a caller has left, the newest is next. Gets have a queue of their own, and all that wait share the next read.
 //!
 //! # Which value was chosen
 //!
@@ -58,7 +58,7 @@ use bytes::Bytes;
 use cache::{Cache, Lookup};
 use core::time::Duration;
 use envelope::ProposalOutcome;
-use queue::{InFlightRequest, Job, JobKind, Queue, RequestKind};
+use queue::{InFlightRequest, Job, JobKind, Lane, Queue, Queues, RequestKind};
 
 /// A put proposes no further version after this long. Its client has probably abandoned it, and may
 /// have written a newer value through another node.
@@ -97,11 +97,11 @@ pub struct RegisterService {
     node: NodeId,
     limits: Limits,
     last_token: u64,
-    queues: HashedMap<Key, Queue>,
+    queues: Queues,
     /// The requests in flight, with their keys.
     requests: SequenceMap<Token, (Key, InFlightRequest)>,
-    /// For each pending call, its key and the size of the value that it would write.
-    pending_calls: HashedMap<CallId, (Key, usize)>,
+    /// For each pending call, its key, its lane and the size of the value that it would write.
+    pending_calls: HashedMap<CallId, (Key, Lane, usize)>,
     /// The sum of those sizes.
     pending_bytes: usize,
     /// The waiting calls that [`Service::next_blocked_call`] has not returned yet.
@@ -131,7 +131,7 @@ impl RegisterService {
             node,
             limits,
             last_token: 0,
-            queues: HashedMap::new(),
+            queues: Queues::default(),
             requests: SequenceMap::new(),
             pending_calls: HashedMap::new(),
             pending_bytes: 0,
@@ -181,7 +181,8 @@ impl RegisterService {
             return reject(Refusal::Busy);
         }
         let identity = Identity { client: call.client, sequence: call.sequence };
-        self.pending_calls.insert(call.id, (key.clone(), value_bytes));
+        let lane = kind.lane();
+        self.pending_calls.insert(call.id, (key.clone(), lane, value_bytes));
         self.pending_bytes += value_bytes;
         let job = Job {
             id: call.id,
@@ -193,23 +194,23 @@ impl RegisterService {
             unresolved_version: None,
         };
         // A key has a queue only while a request is in flight.
-        match self.queues.get_mut(&key) {
+        match self.queues[lane].get_mut(&key) {
             Some(queue) => self.blocked_calls.extend(queue.push(job)),
             None => self.start_job(&key, job, sink),
         }
     }
 
     /// Starts the next queued call on `key`, unless one is already running.
-    fn start_next_job(&mut self, key: &Key, sink: &mut Sink<'_>) {
+    fn start_next_job(&mut self, key: &Key, lane: Lane, sink: &mut Sink<'_>) {
         // Loop, because some calls complete immediately.
-        while let Some(queue) = self.queues.get_mut(key) {
+        while let Some(queue) = self.queues[lane].get_mut(key) {
             if queue.in_flight.is_some() {
                 // The driver abandons a call that is reported again after its deadline.
                 let oldest_job = queue.waiting_jobs.iter().find(|job| job.is_blocked);
                 return self.blocked_calls.extend(oldest_job.map(|job| job.id));
             }
             let Some(job) = queue.take_next_job() else {
-                self.queues.remove(key);
+                self.queues[lane].remove(key);
                 return;
             };
             self.start_job(key, job, sink);
@@ -221,8 +222,8 @@ impl RegisterService {
         match &job.kind {
             JobKind::Get => {
                 let mut jobs = alloc::vec![job];
-                if let Some(queue) = self.queues.get_mut(key) {
-                    jobs.extend(queue.take_leading_gets());
+                if let Some(queue) = self.queues[Lane::Gets].get_mut(key) {
+                    jobs.extend(queue.waiting_jobs.drain(..));
                 }
                 self.read(key, jobs.into(), sink);
             }
@@ -277,9 +278,9 @@ impl RegisterService {
         request: Request,
         sink: &mut Sink<'_>,
     ) {
+        let queues = &mut self.queues[in_flight.lane];
+        queues.get_or_insert_with(key, || (key.clone(), Queue::default())).in_flight = Some(token);
         self.requests.insert(token, (key.clone(), in_flight));
-        self.queues.get_or_insert_with(key, || (key.clone(), Queue::default())).in_flight =
-            Some(token);
         sink.requests.push(request);
     }
 
@@ -290,7 +291,8 @@ impl RegisterService {
 
     fn read(&mut self, key: &Key, jobs: ShortList<Job>, sink: &mut Sink<'_>) {
         let token = self.next_token();
-        let in_flight = InFlightRequest { jobs, kind: RequestKind::Reading };
+        let lane = jobs.first().map_or(Lane::Gets, |job| job.kind.lane());
+        let in_flight = InFlightRequest { jobs, kind: RequestKind::Reading, lane };
         let read_key = key.clone();
         let request = Request::Read { token, key: read_key };
         self.submit_request(key, token, in_flight, request, sink);
@@ -309,7 +311,11 @@ impl RegisterService {
             job.kind.value().clone(),
             self.limits.history,
         );
-        let in_flight = InFlightRequest { jobs: ShortList::One(job), kind: RequestKind::Proposing };
+        let in_flight = InFlightRequest {
+            jobs: ShortList::One(job),
+            kind: RequestKind::Proposing,
+            lane: Lane::Writes,
+        };
         let request = Request::Propose {
             token,
             instance: Instance { key: key.clone(), version },
@@ -321,16 +327,16 @@ impl RegisterService {
     /// Removes and returns the request in flight with this `token`.
     fn take_in_flight(&mut self, token: Token) -> Option<(Key, InFlightRequest)> {
         let (key, in_flight) = self.requests.remove(&token)?;
-        self.queues.get_mut(&key)?.in_flight = None;
+        self.queues[in_flight.lane].get_mut(&key)?.in_flight = None;
         Some((key, in_flight))
     }
 
-    /// Stops tracking a completed or abandoned call. Returns its key.
-    fn remove_call(&mut self, id: CallId) -> Option<Key> {
-        let (key, value_bytes) = self.pending_calls.remove(&id)?;
+    /// Stops tracking a completed or abandoned call. Returns its key and its lane.
+    fn remove_call(&mut self, id: CallId) -> Option<(Key, Lane)> {
+        let (key, lane, value_bytes) = self.pending_calls.remove(&id)?;
         self.pending_bytes -= value_bytes;
         self.blocked_calls.remove(&id);
-        Some(key)
+        Some((key, lane))
     }
 
     fn respond(&mut self, id: CallId, response: Answer, sink: &mut Sink<'_>) {
@@ -360,7 +366,7 @@ impl RegisterService {
                     for job in in_flight.jobs.into_items() {
                         self.on_read_result(&key, job, version, &value, sink);
                     }
-                    self.start_next_job(&key, sink);
+                    self.start_next_job(&key, in_flight.lane, sink);
                 }
             }
             Event::Superseded { token, instance, offered: was_offered, .. } => {
@@ -403,7 +409,10 @@ impl RegisterService {
     /// Rejects the calls behind a request that found no quorum or ran out of attempts. In turn, each
     /// would take as long to fail, and could then end with an unknown outcome.
     fn reject_calls_behind(&mut self, token: Token, sink: &mut Sink<'_>) {
-        let queue = self.requests.get(&token).and_then(|(key, _)| self.queues.get_mut(key));
+        let queue = self
+            .requests
+            .get(&token)
+            .and_then(|(key, request)| self.queues[request.lane].get_mut(key));
         let jobs = queue.map(|queue| core::mem::take(&mut queue.waiting_jobs));
         for job in jobs.into_iter().flatten() {
             self.respond(job.id, TRY_ANOTHER_NODE, sink);
@@ -420,7 +429,7 @@ impl RegisterService {
             for job in in_flight.jobs.into_items() {
                 self.respond(job.id, response_for(&job, in_flight.kind), sink);
             }
-            self.start_next_job(&key, sink);
+            self.start_next_job(&key, in_flight.lane, sink);
         }
     }
 
@@ -454,7 +463,7 @@ impl RegisterService {
                 }
             }
         }
-        self.start_next_job(&key, sink);
+        self.start_next_job(&key, in_flight.lane, sink);
     }
 
     /// Handles a linearizable read that returned `version`: completes the job or makes its next
@@ -523,10 +532,10 @@ impl RegisterService {
     }
 
     fn abandon_call(&mut self, id: CallId, sink: &mut Sink<'_>) {
-        let Some(key) = self.remove_call(id) else {
+        let Some((key, lane)) = self.remove_call(id) else {
             return;
         };
-        let Some(queue) = self.queues.get_mut(&key) else {
+        let Some(queue) = self.queues[lane].get_mut(&key) else {
             return;
         };
         queue.abandon(id);
@@ -540,7 +549,7 @@ impl RegisterService {
                 sink.requests.push(Request::Cancel { token });
             }
         }
-        self.start_next_job(&key, sink);
+        self.start_next_job(&key, lane, sink);
     }
 }
 
@@ -587,8 +596,8 @@ where
         let requests = stage(chosen.filter_map(|(token, _)| self.requests.get(&token?)));
         let jobs = stage(requests.clone().filter_map(|(_, request)| request.jobs.first()));
         jobs.clone().for_each(|job| load_bytes(job.kind.value()));
-        self.pending_calls.candidates(jobs.map(|job| job.id)).for_each(|(key, _)| load(key.len()));
-        self.queues
+        self.pending_calls.candidates(jobs.map(|job| job.id)).for_each(|(key, ..)| load(key.len()));
+        self.queues[Lane::Writes]
             .candidates(requests.map(|(key, _)| key))
             .for_each(|queue| load(queue.in_flight));
     }

@@ -1,11 +1,41 @@
-//! The queue of calls on one key: one runs while the others wait.
+//! The queues of calls on one key. In each, one request runs while the others wait.
 
 use super::envelope::Identity;
 use crate::{
-    Time, Token, contract::register::Version, service::CallId, util::short_list::ShortList,
+    Time, Token,
+    contract::register::{Key, Version},
+    hashed::HashedMap,
+    service::CallId,
+    util::short_list::ShortList,
 };
-use alloc::{collections::VecDeque, vec::Vec};
+use alloc::collections::VecDeque;
 use bytes::Bytes;
+use core::ops::{Index, IndexMut};
+
+/// A read needs nothing from the writes that wait for its key, so it does not queue behind them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Lane {
+    Gets,
+    Writes,
+}
+
+/// The queues of each lane, by key.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Queues([HashedMap<Key, Queue>; 2]);
+
+impl Index<Lane> for Queues {
+    type Output = HashedMap<Key, Queue>;
+
+    fn index(&self, lane: Lane) -> &Self::Output {
+        &self.0[lane as usize]
+    }
+}
+
+impl IndexMut<Lane> for Queues {
+    fn index_mut(&mut self, lane: Lane) -> &mut Self::Output {
+        &mut self.0[lane as usize]
+    }
+}
 
 /// A decoded call.
 #[derive(Clone, Debug)]
@@ -32,6 +62,10 @@ pub(super) enum JobKind {
 }
 
 impl JobKind {
+    pub(super) const fn lane(&self) -> Lane {
+        if matches!(self, Self::Get) { Lane::Gets } else { Lane::Writes }
+    }
+
     /// The value that it would write.
     pub(super) const fn value(&self) -> &Bytes {
         static EMPTY: Bytes = Bytes::new();
@@ -54,6 +88,7 @@ pub(super) enum RequestKind {
 pub(super) struct InFlightRequest {
     pub(super) jobs: ShortList<Job>,
     pub(super) kind: RequestKind,
+    pub(super) lane: Lane,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -68,11 +103,9 @@ impl Queue {
     /// Adds a call, and returns the one that gives up its room. The newest write keeps its own, or
     /// admission would not see how many keys are being written.
     pub(super) fn push(&mut self, job: Job) -> Option<CallId> {
-        let is_write = |job: &Job| !matches!(job.kind, JobKind::Get);
-        let is_new_write = is_write(&job);
+        let kept_count = usize::from(job.kind.lane() == Lane::Writes);
         self.waiting_jobs.push_back(job);
-        let mut jobs = self.waiting_jobs.iter_mut().rev();
-        let job = if is_new_write { jobs.skip(1).find(|job| is_write(job)) } else { jobs.next() }?;
+        let job = self.waiting_jobs.iter_mut().nth_back(kept_count)?;
         job.is_blocked = true;
         Some(job.id)
     }
@@ -91,12 +124,5 @@ impl Queue {
             true => self.waiting_jobs.pop_back(),
             false => self.waiting_jobs.pop_front(),
         }
-    }
-
-    /// Removes and returns the gets at the front.
-    pub(super) fn take_leading_gets(&mut self) -> Vec<Job> {
-        let is_get = |job: &&Job| matches!(job.kind, JobKind::Get);
-        let get_count = self.waiting_jobs.iter().take_while(is_get).count();
-        self.waiting_jobs.drain(..get_count).collect()
     }
 }

@@ -316,21 +316,22 @@ fn a_superseded_write_older_than_the_history_has_an_unknown_outcome() {
 }
 
 #[test]
-fn calls_on_one_key_run_in_order_and_gets_share_a_read() {
+fn gets_share_a_read_and_do_not_wait_for_writes() {
     let mut fixture = new_fixture(1);
     let get = Operation::Get { key: KEY };
+    fixture.call(&put("x"));
+    fixture.expect_proposal();
     fixture.call(&get);
     let first_read_token = fixture.expect_read();
-    let queued_get_ids = [fixture.call(&get), fixture.call(&get)];
-    fixture.call(&put("x"));
+    let [first_id, _, second_id] = [&get, &put("y"), &get].map(|call| fixture.call(call));
     assert_eq!(fixture.out.requests, [], "one at a time");
     fixture.complete_read(first_read_token, 0, &Bytes::new());
     let _ = fixture.take_response();
     let shared_read_token = fixture.expect_read();
     fixture.complete_read(shared_read_token, 0, &Bytes::new());
     let completed_calls: Vec<CallId> = fixture.out.answers.drain(..).map(|(id, _)| id).collect();
-    assert_eq!(completed_calls, queued_get_ids);
-    assert_eq!(fixture.expect_proposal().1, 1, "the put follows, from what the read found");
+    assert_eq!(completed_calls, [first_id, second_id]);
+    assert_eq!((fixture.service.waiting(), fixture.out.requests.len()), (2, 0), "the puts remain");
 }
 
 #[test]
@@ -363,7 +364,7 @@ fn an_abandoned_call_is_cancelled_and_the_next_one_starts() {
 #[test]
 fn waiting_calls_give_up_their_room_except_the_newest_write() {
     let mut fixture = new_fixture(1);
-    let operations = [put("a"), put("b"), Operation::Get { key: KEY }, put("c")];
+    let operations = [put("a"), put("b"), put("c"), put("d")];
     let calls = operations.map(|operation| fixture.call(&operation));
     let take_blocked = |fixture: &mut Fixture| {
         let next_blocked = || Service::<StubProtocol>::next_blocked_call(&mut fixture.service);
@@ -373,6 +374,8 @@ fn waiting_calls_give_up_their_room_except_the_newest_write() {
     let (token, version, value) = fixture.expect_proposal();
     fixture.deliver_chosen(Some(token), version, &value);
     assert_eq!(take_blocked(&mut fixture), [calls[2]], "the driver checks the oldest's deadline");
+    let gets = [(); 3].map(|()| fixture.call(&Operation::Get { key: KEY }));
+    assert_eq!(take_blocked(&mut fixture), gets[1..]);
 }
 
 #[test]
@@ -467,7 +470,7 @@ fn calls_that_wait_behind_a_request_without_a_quorum_are_rejected_with_it() {
     for is_undecided in [false, true] {
         fixture.call(&put("x"));
         let (token, ..) = fixture.expect_proposal();
-        let waiting_calls = [put("y"), Operation::Get { key: KEY }].map(|call| fixture.call(&call));
+        let waiting_calls = [put("y"), put("z")].map(|call| fixture.call(&call));
         fixture.deliver(match is_undecided {
             true => Event::Undecided { token },
             false => Event::Rejected { token, reason: Reason::NoQuorum },

@@ -81,7 +81,7 @@ fn a_put_with_the_identity_of_an_earlier_put_is_written() {
 #[test]
 fn a_put_that_was_never_proposed_may_be_repeated() {
     let mut fixture = new_fixture(1);
-    fixture.call(&Operation::Get { key: KEY });
+    fixture.call(&compare_and_set(9, "mismatch"));
     let read_token = fixture.expect_read();
     let id = fixture.call(&put("x"));
     fixture.now = fixture.now + Duration::from_secs(60);
@@ -97,7 +97,7 @@ fn a_delayed_put_overwrites_no_newer_value() {
     fixture.deliver_chosen(None, 1, &rival_proposal(2, 1, None));
     fixture.call(&put("old"));
     let (token, ..) = fixture.expect_proposal();
-    let next_call = fixture.call(&Operation::Get { key: KEY });
+    let next_call = fixture.call(&compare_and_set(9, "mismatch"));
     fixture.now = fixture.now + Duration::from_secs(60);
     fixture.deliver_superseded(token, 2, true);
     let read_token = fixture.expect_read();
