@@ -92,6 +92,8 @@ pub(super) struct CallTable {
     last_serial: u32,
     /// The IDs of the unsent calls, oldest first, mixed with those of calls that have ended since.
     send_order: VecDeque<u64>,
+    /// The places in `send_order` that rejected calls have left, and that newer ones may take.
+    vacated_count: usize,
     /// The last [open write](Call::as_open_write) that ended without a response, until one arrives.
     abandoned_write: Option<(u64, GroupId)>,
     /// The one call whose latency is being measured, and when it was sent.
@@ -153,7 +155,7 @@ impl CallTable {
         self.waiting_call(id).is_some()
     }
 
-    /// Takes the oldest unsent request that can still finish in time, and returns it with its ID and
+    /// Takes the next unsent request that can still finish in time, and returns it with its ID and
     /// the time that it has left. Its call counts as sent from now on.
     pub(super) fn next_request(&mut self, now: Instant) -> Option<(u64, ClientRequest, Duration)> {
         if starts_batch(self.send_order.len()) {
@@ -166,24 +168,50 @@ impl CallTable {
         }
         let timed_call_age = self.timed_call.map(|(_, sent_at)| now - sent_at);
         let time_needed = self.latency.max(timed_call_age.unwrap_or_default()) * 3 / 2;
-        while let Some(id) = self.send_order.pop_front() {
+        loop {
+            self.vacated_count = self.vacated_count.min(self.send_order.len());
+            let id = *self.send_order.front()?;
+            let Some((queued_at, deadline)) = self.unsent_times(id) else {
+                self.send_order.pop_front();
+                continue;
+            };
+            // On an overloaded link the oldest call is always about to expire, so sending it would
+            // make every response late. The estimate may be wrong, so it rejects no call that has
+            // waited for less than a fifth of its timeout.
+            let time_left = deadline - now;
+            if now > deadline || time_left < time_needed && time_left < 4 * (now - queued_at) {
+                self.send_order.pop_front();
+                self.waiting_call(id)?.end(Ok(busy(id)));
+                self.vacated_count += 1;
+                continue;
+            }
+            // The next oldest has little time to spare too. The newest delays nobody if it takes the
+            // place of a rejected call.
+            let has_more_time =
+                |id: &u64| self.unsent_times(*id).is_none_or(|(_, other)| other > deadline);
+            let id = if self.vacated_count > 0 && self.send_order.back().is_some_and(has_more_time)
+            {
+                self.vacated_count -= 1;
+                self.send_order.pop_back()?
+            } else {
+                self.send_order.pop_front()?
+            };
             if let Some(call) = self.waiting_call(id)
-                && let Stage::Unsent { request, queued_at, deadline } =
+                && let Stage::Unsent { request, deadline, .. } =
                     mem::replace(&mut call.stage, Stage::Sent)
             {
-                // On an overloaded link the oldest call is always about to expire, so sending it would
-                // make every response late. The estimate may be wrong, so it rejects no call that has
-                // waited for less than a fifth of its timeout.
-                let time_left = deadline - now;
-                let has_time = time_left >= time_needed || time_left >= 4 * (now - queued_at);
-                if now <= deadline && has_time {
-                    self.timed_call.get_or_insert((id, now));
-                    return Some((id, request, time_left));
-                }
-                call.end(Ok(busy(id)));
+                self.timed_call.get_or_insert((id, now));
+                return Some((id, request, deadline - now));
             }
         }
-        None
+    }
+
+    /// When a call was queued, and its deadline. `None` once it has been sent or has ended.
+    fn unsent_times(&self, id: u64) -> Option<(Instant, Instant)> {
+        match self.call_in_slot(id).filter(|call| call.id == id)?.stage {
+            Stage::Unsent { queued_at, deadline, .. } => Some((queued_at, deadline)),
+            Stage::Sent | Stage::Ended(_) => None,
+        }
     }
 
     /// Stores a call's result and wakes its caller, unless the call has ended.
@@ -310,6 +338,19 @@ mod tests {
         let request = table.next_request(start + Duration::from_secs(1));
         assert_eq!(request.map(|(id, ..)| id), Some(patient));
         assert_eq!(table.remove(late), Ok(busy(late)));
+    }
+
+    #[test]
+    fn the_call_with_more_time_takes_the_place_of_a_rejected_one() {
+        let start = Instant::now();
+        for (seconds, expected_order) in [([0, 5, 6, 7], [3, 1, 2]), ([0, 9, 6, 7], [1, 3, 2])] {
+            let mut table = CallTable::default();
+            let ids =
+                seconds.map(|seconds| insert(&mut table, start + Duration::from_secs(seconds)));
+            let now = Instant::now() + Duration::from_millis(1);
+            let sent_ids = [(); 3].map(|()| table.next_request(now).map(|(id, ..)| id));
+            assert_eq!(sent_ids, expected_order.map(|index| Some(ids[index])));
+        }
     }
 
     #[test]

@@ -234,7 +234,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<Answer, CallError> {
         let request = LeaderRequest::Call(client, sequence, body);
-        self.route(timeout, &request, ResendPolicy::Never).await
+        self.route(timeout.into(), &request, ResendPolicy::Never).await
     }
 
     fn connection(&self, node: NodeId) -> Option<Arc<ClientConnection>> {
@@ -343,7 +343,8 @@ impl Client {
 /// Routes requests to the leader. Requires an operator certificate.
 impl Management for Client {
     async fn manage(&self, request: Manage, timeout: Duration) -> Answer {
-        match self.route(timeout, &LeaderRequest::Manage(request), ResendPolicy::Never).await {
+        match self.route(timeout.into(), &LeaderRequest::Manage(request), ResendPolicy::Never).await
+        {
             Ok(response) => response,
             Err(error) if error.is_unknown() => Answer::Unknown,
             Err(CallError::Denied(_)) => Answer::Refused(Refusal::Unmanaged),

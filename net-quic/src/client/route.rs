@@ -59,6 +59,22 @@ pub(super) enum ResendPolicy {
     Query,
 }
 
+/// How long an attempt lasts.
+#[derive(Clone, Copy)]
+pub(super) struct Patience {
+    /// For a node that serves no call.
+    pub(super) silent: Duration,
+    /// For a node that serves other calls, where another attempt would only add to its load. The node
+    /// is told this time.
+    pub(super) serving: Duration,
+}
+
+impl From<Duration> for Patience {
+    fn from(timeout: Duration) -> Self {
+        Self { silent: timeout, serving: timeout }
+    }
+}
+
 /// The redirects that one call has followed, to detect cycles. Nodes in a minority partition
 /// redirect to each other, or to a failed leader, for as long as the partition lasts.
 #[derive(Default)]
@@ -106,6 +122,7 @@ impl<'a> PendingCall<'a> {
     async fn send(
         &mut self,
         operation: &LeaderRequest,
+        mut check_at: Instant,
         deadline: Instant,
     ) -> Result<Answer, CallError> {
         let build_request = |id| operation.clone().into_request(id);
@@ -115,7 +132,19 @@ impl<'a> PendingCall<'a> {
             deadline,
             Some(self.routing),
         )?;
-        let response = timeout_at(deadline, &mut call).await.unwrap_or_else(|_| call.expire());
+        let started_at = self.routing.started_at;
+        let response = loop {
+            match timeout_at(check_at, &mut call).await {
+                Ok(response) => break response,
+                Err(_)
+                    if check_at < deadline
+                        && self.connection.has_responded_recently(started_at) =>
+                {
+                    check_at = deadline.min(deadline::from_now(started_at.elapsed()));
+                }
+                Err(_) => break call.expire(),
+            }
+        };
         self.has_ended = true;
         let result = response.and_then(into_answer);
         self.client.on_result(self.connection, operation, &self.routing, &result);
@@ -149,6 +178,8 @@ struct Search<'a> {
     client: &'a Client,
     policy: ResendPolicy,
     deadline: Instant,
+    /// The deadline once a node that serves other calls has this one.
+    serving_deadline: Instant,
     /// The node to try next.
     node: Option<NodeId>,
     /// Whether to give an election time to finish before that.
@@ -166,12 +197,13 @@ impl<'a> Search<'a> {
         client: &'a Client,
         node: Option<NodeId>,
         policy: ResendPolicy,
-        deadline: Instant,
+        [deadline, serving_deadline]: [Instant; 2],
     ) -> Self {
         Self {
             client,
             policy,
             deadline,
+            serving_deadline,
             node,
             should_pause: false,
             last_error: CallError::Timeout,
@@ -189,7 +221,7 @@ impl<'a> Search<'a> {
                 let known_epoch = client.leader.epoch();
                 let mut call =
                     PendingCall::new(client, &connection, self.policy, Instant::now(), known_epoch);
-                let result = call.send(operation, self.deadline).await;
+                let result = call.send(operation, self.deadline, self.serving_deadline).await;
                 if !is_declined(&result) {
                     return result;
                 }
@@ -310,26 +342,26 @@ impl Client {
     /// Sends a request to the leader. Nearly always that is the first node, and it is connected.
     pub(super) async fn route(
         &self,
-        timeout: Duration,
+        patience: Patience,
         operation: &LeaderRequest,
         policy: ResendPolicy,
     ) -> Result<Answer, CallError> {
         let now = Instant::now();
-        let deadline = deadline::after(now, timeout);
-        let node = self.first_target(policy).filter(|_| !timeout.is_zero());
+        let deadlines = [patience.silent, patience.serving].map(|time| deadline::after(now, time));
+        let node = self.first_target(policy).filter(|_| !patience.silent.is_zero());
         let known_epoch = self.leader.epoch();
         let search = match node.and_then(|node| self.usable_connection(node, policy)) {
             Some(connection) => {
                 let mut call = PendingCall::new(self, &connection, policy, now, known_epoch);
-                let result = call.send(operation, deadline).await;
+                let result = call.send(operation, deadlines[0], deadlines[1]).await;
                 if !is_declined(&result) {
                     return result;
                 }
-                let mut search = Search::new(self, node, policy, deadline);
+                let mut search = Search::new(self, node, policy, deadlines);
                 search.on_declined(connection.node, known_epoch, result);
                 search
             }
-            None => Search::new(self, node, policy, deadline),
+            None => Search::new(self, node, policy, deadlines),
         };
         search.run(operation).await
     }

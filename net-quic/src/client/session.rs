@@ -1,7 +1,7 @@
 //! Sessions: calls that are retried until there is a response, and executed at most once.
 
 use crate::client::Client;
-use crate::client::route::{LeaderRequest, ResendPolicy};
+use crate::client::route::{LeaderRequest, Patience, ResendPolicy};
 use crate::error::CallError;
 use crate::random;
 use crate::transport::deadline;
@@ -69,9 +69,9 @@ pub struct SessionOptions {
     /// doubles after each attempt without a response, and ends early when another node reports a
     /// new leader.
     ///
-    /// With `None`, the default, a call waits at an elected leader or an overloaded node for all of
-    /// its timeout, and so keeps its place in the queue. Otherwise the wait is 700 ms or eight
-    /// recent latencies, and doubles while the call is rejected as busy.
+    /// With `None`, the default, a call keeps its place in the queue of an elected leader, or of a node
+    /// that serves other calls, for all of its timeout. Otherwise the wait is 700 ms or eight recent
+    /// latencies.
     pub attempt: Option<Duration>,
 }
 
@@ -309,7 +309,6 @@ impl Session {
     ) -> Result<Bytes, SessionError> {
         let mut last_error = None;
         let (mut backoff, mut timeout_multiplier) = (RETRY_DELAY, 1);
-        let mut attempt_timeout_min = ATTEMPT_TIMEOUT;
         // Set while nodes reject the command itself, so that retrying cannot reveal its outcome.
         let mut is_permanently_rejected = false;
         loop {
@@ -335,7 +334,7 @@ impl Session {
                 let latency = self.client.latency_without_overload();
                 latency
                     .map_or(Duration::MAX, |latency| latency * ATTEMPT_LATENCIES)
-                    .max(attempt_timeout_min)
+                    .max(ATTEMPT_TIMEOUT)
             });
             let timeout = if !self.deduplicates || time_remaining <= attempt_timeout {
                 // This is the last attempt. Reading the round-trip time would lock the connection.
@@ -351,7 +350,9 @@ impl Session {
                 _ if self.deduplicates => ResendPolicy::Once,
                 _ => ResendPolicy::Never,
             };
-            let response = self.client.route(timeout, request, policy).await;
+            let serving = if self.attempt_timeout.is_some() { timeout } else { time_remaining };
+            let response =
+                self.client.route(Patience { silent: timeout, serving }, request, policy).await;
             let mut retry_delay = RETRY_DELAY;
             // Add jitter, so that clients that were rejected together do not retry together.
             let mut next_backoff = || {
@@ -363,11 +364,6 @@ impl Session {
                 Ok(Answer::Done(result)) => return Ok(result),
                 Ok(Answer::Refused(refusal)) if is_transient(refusal) => {
                     last_error = Some(SessionError::Refused(refusal));
-                    if refusal == Refusal::Busy {
-                        // A node rejects an attempt that is shorter than its queue, however long the
-                        // caller would wait.
-                        attempt_timeout_min = attempt_timeout_min.saturating_mul(2);
-                    }
                     if matches!(refusal, Refusal::Busy | Refusal::DiskFull) {
                         // A node that has held the call is overloaded, and an early retry would only
                         // send the command again.

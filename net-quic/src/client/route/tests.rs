@@ -35,7 +35,7 @@ fn start_nodes(node_count: u16) -> (Vec<Endpoint>, Client) {
 
 async fn call_once(client: &Client) -> Result<Answer, CallError> {
     let request = LeaderRequest::Call(ClientId(1), Sequence(1), Bytes::new());
-    let call = client.route(TIMEOUT, &request, ResendPolicy::Once);
+    let call = client.route(TIMEOUT.into(), &request, ResendPolicy::Once);
     call.await
 }
 
