@@ -379,6 +379,7 @@ fn a_burst_leaves_no_trace<A: Runnable>(
 /// Transactions also get a light load, which they serve without admission.
 const HOT_READERS_SEED: u64 = 9;
 const LARGE_HOT_VALUE_SEED: u64 = 70_185;
+const QUEUED_WRITERS_SEED: u64 = 230_173;
 const IMPORT_SEED: u64 = 26;
 const SMALL_WRITES_SEED: u64 = 37;
 const LONG_QUEUE_SEED: u64 = 70_124;
@@ -408,7 +409,7 @@ macro_rules! mixed_load_tests {
 }
 
 mixed_load_tests! {
-    in_paxos: Paxos, |_| Default::default(), false, [IMPORT_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
+    in_paxos: Paxos, |_| Default::default(), false, [IMPORT_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, QUEUED_WRITERS_SEED];
     in_multipaxos: MultiPaxos, |_| Default::default(), false, [IMPORT_SEED, LONG_QUEUE_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, LATE_RESPONSES_SEED];
     in_raft: Raft, |_| Default::default(), false, [IMPORT_SEED, SMALL_WRITES_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, JITTER_SEED];
     in_twophase: TwoPhase, |_| Default::default(), false, [LIGHT_LOAD_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];

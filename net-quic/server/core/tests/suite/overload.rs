@@ -296,7 +296,8 @@ async fn overload(
 /// link that drops packets; room for large calls that only small ones had earned; bursts in both
 /// directions of a long, thin link; sessions that open fast beside a slow application; calls that reach
 /// the node with most of their timeout spent; a follower that falls behind on a shared uplink; aborts
-/// that pass for capacity, and that undo a cut.
+/// that pass for capacity, that undo a cut, and that pass for a fast path; a link that fills within
+/// one timeout, at once or in many small losses; a client that sends only calls that are about to expire.
 const THIN_CLIENT_LINK_SEED: u64 = 11;
 const SHARED_QUEUE_SEED: u64 = 4;
 const DROPPING_LINK_SEED: u64 = 12;
@@ -307,6 +308,9 @@ const SPENT_TIMEOUT_SEED: u64 = 1_001;
 const UNEVEN_UPLINK_SEED: u64 = 171_094;
 const PROMPT_ABORTS_SEED: u64 = 210_002;
 const UNDONE_CUT_SEED: u64 = 210_087;
+const OVERTAKING_ABORTS_SEED: u64 = 230_198;
+const FLOODED_LINK_SEEDS: [u64; 2] = [230_037, 170_317];
+const STALE_CLIENT_QUEUE_SEED: u64 = 210_157;
 /// This seed, and every eighth after it, has an application that takes 10 to 100 ms per call.
 const SLOW_APPLICATION_SEED: u64 = 5;
 
@@ -368,6 +372,7 @@ fn raft_survives_overload() {
         THIN_CLIENT_LINK_SEED,
         SLOW_APPLICATION_SEED,
         UNEVEN_UPLINK_SEED,
+        STALE_CLIENT_QUEUE_SEED,
     ]);
 }
 
@@ -382,7 +387,11 @@ fn twophase_survives_overload() {
 fn threephase_survives_overload() {
     // Classic mode assumes bounded delays, which a full link does not have.
     let options = |_| threephase::Options { mode: threephase::Mode::Quorum, ..Default::default() };
-    survives_overload::<ThreePhase>(options, false, &[SPENT_TIMEOUT_SEED, PROMPT_ABORTS_SEED]);
+    survives_overload::<ThreePhase>(
+        options,
+        false,
+        &[SPENT_TIMEOUT_SEED, PROMPT_ABORTS_SEED, OVERTAKING_ABORTS_SEED],
+    );
 }
 
 #[test]
@@ -407,7 +416,7 @@ fn groups_survive_overload() {
     survives_overload::<Raft>(
         |_| raft::Options::default(),
         true,
-        &[SHARED_QUEUE_SEED, LONG_THIN_LINK_SEED],
+        &[[SHARED_QUEUE_SEED, LONG_THIN_LINK_SEED], FLOODED_LINK_SEEDS].concat(),
     );
 }
 
@@ -454,8 +463,9 @@ fn a_sudden_overload_of_the_uplink_keeps_the_leader<A: LogProtocol>() {
         world.leader() == Some(leader)
     };
     // In the first three, Multi-Paxos campaigned although a late response had arrived. In the next two, lost
-    // packets silenced the leader for a second. In the last, they did so before it had reported any loss.
-    let mut failed_seeds = seeds("OVERLOAD_SEEDS", &[1, 7, 12, 2, 10, 30]);
+    // packets silenced the leader for a second. In the sixth, they did so before it had reported any loss. In the last
+    // two, one connection's smallest window kept the queue full, and the other lost every packet.
+    let mut failed_seeds = seeds("OVERLOAD_SEEDS", &[1, 7, 12, 2, 10, 30, 153, 296]);
     failed_seeds.retain(|seed| !Simulation::new(*seed).check(keeps_leader));
     assert_eq!(failed_seeds, [0; 0]);
 }
