@@ -89,8 +89,8 @@ impl CallQueue {
         self.window.fit_path(round_trip);
     }
 
-    /// Judges a new call. Without overload, one that finds room is admitted however late it is, so a
-    /// wrong estimate costs nothing.
+    /// Judges a new call. One that finds room is admitted however late it is, so a wrong
+    /// estimate costs an unloaded node nothing.
     #[inline]
     pub(in crate::runtime) fn judge(
         &mut self,
@@ -99,9 +99,7 @@ impl CallQueue {
         deadline: Time,
     ) -> Verdict {
         let timeout = deadline.since(now);
-        let has_room = self.held_count == 0
-            && self.window.has_room(deadline)
-            && !self.window.is_too_late(timeout)
+        let has_room = self.held_count == 0 && self.window.has_room(deadline)
             || self.window.has_room_beside_larger_calls(call.call.body.len());
         if !has_room {
             self.window.on_full();

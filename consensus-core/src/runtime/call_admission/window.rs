@@ -170,11 +170,6 @@ impl Window {
         }
     }
 
-    /// Whether a call would only take the place of another that has enough time.
-    pub(super) fn is_too_late(&self, timeout: Duration) -> bool {
-        self.is_overloaded && timeout < self.path.latency && !self.is_empty()
-    }
-
     /// Whether `work` is known to take longer than `time`.
     pub(super) fn takes_longer(&self, work: Work, time: Duration) -> bool {
         self.path.rate.calls > 0.0 && work.cost() > self.path.work_for(time).cost()
