@@ -26,6 +26,8 @@ use tokio::sync::watch;
 const ASSUMED_BYTES: u64 = 14_720;
 /// A longer path is assumed to carry more in proportion, so that it starts no slower.
 const ASSUMED_ROUND: Duration = Duration::from_millis(20);
+/// A connection whose packets stay unacknowledged for this long may be losing them to its neighbours' queue.
+const STARVED_SILENCE: Duration = Duration::from_millis(200);
 
 /// The packets acknowledged on the connection's current path.
 pub(crate) fn packet_count(connection: &Connection) -> u64 {
@@ -94,6 +96,7 @@ impl<F: ControllerFactory> ControllerFactory for CountingFactory<F> {
             packet_count: 0,
             latest_round_trip: None,
             latest_ack_at: now,
+            last_idle_at: now,
             shortest_round_trip: Duration::ZERO,
             recent_round_trip: RecentMinimum::new(now),
             spread: RecentSpread::new(now),
@@ -150,6 +153,8 @@ struct CountingController {
     packet_count: u64,
     latest_round_trip: Option<Duration>,
     latest_ack_at: Instant,
+    /// When a packet was last sent with less than one in flight.
+    last_idle_at: Instant,
     shortest_round_trip: Duration,
     recent_round_trip: RecentMinimum,
     spread: RecentSpread,
@@ -183,6 +188,20 @@ impl CountingController {
         }
     }
 
+    /// Asks the endpoint's other connections to leave gaps, if all recent packets may have been lost.
+    fn report_starvation(&mut self, now: Instant) {
+        if self.pacer.in_flight_bytes < self.pacer.packet_bytes {
+            self.last_idle_at = now;
+        }
+        let silence = now.saturating_duration_since(self.latest_ack_at.max(self.last_idle_at));
+        if silence > STARVED_SILENCE + 2 * self.shortest_round_trip {
+            // Each probe waits twice as long as the one before [RFC 9002, section 6.2.1].
+            let next_probe_at = now + (2 * silence).min(10 * STARVED_SILENCE);
+            let mut starved_until = self.uplink.starved_until();
+            *starved_until = (*starved_until).max(Some(next_probe_at));
+        }
+    }
+
     fn assumed_bytes(&self) -> u64 {
         let assumed_rounds = self.shortest_round_trip.div_duration_f64(ASSUMED_ROUND).max(1.0);
         (ASSUMED_BYTES as f64 * assumed_rounds) as u64
@@ -203,6 +222,7 @@ impl CountingController {
 
 impl Controller for CountingController {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
+        self.report_starvation(now);
         self.pacer.on_sent(now, bytes);
         self.inner.on_sent(now, bytes, last_packet_number);
     }
@@ -238,8 +258,16 @@ impl Controller for CountingController {
             let sent = now - self.latest_round_trip.unwrap_or_default();
             self.inner.on_congestion_event(now, sent, false, 0);
         }
-        self.pacer.on_acks(in_flight);
+        self.pacer.in_flight_bytes = in_flight;
         self.pacer.set_pace(now, self.inner.window(), self.shortest_round_trip);
+        let sample = self.sample(now);
+        if self.pacer.has_overflowed
+            && sample.has_queue()
+            && self.uplink.starved_until().is_some_and(|until| now < until)
+        {
+            let used_bytes = sample.window.min(self.delivery.previous_bytes);
+            self.pacer.pause(now, sample.queue_delay, used_bytes, self.shortest_round_trip);
+        }
     }
 
     fn on_congestion_event(
@@ -255,7 +283,8 @@ impl Controller for CountingController {
         self.pacer.on_lost(lost_bytes);
         self.inner.on_congestion_event(now, sent, is_persistent, lost_bytes);
         if before.has_queue() {
-            self.pacer.on_overflow(
+            self.pacer.has_overflowed = true;
+            self.pacer.pause(
                 now,
                 before.queue_delay,
                 self.inner.window(),

@@ -20,13 +20,13 @@ const PAUSE_MAX: Duration = Duration::from_millis(50);
 #[derive(Clone, Debug)]
 pub(super) struct Pacer {
     /// Only a link that has overflowed is known to be slow.
-    has_overflowed: bool,
+    pub(super) has_overflowed: bool,
     pub(super) packet_bytes: u64,
     /// The time per packet, while the path is paced.
     interval: Option<Duration>,
     /// Too high by the acknowledgements that were sent since the last one arrived. Too low by an MTU
     /// probe, which quinn does not report, until the next acknowledgement corrects it.
-    in_flight_bytes: u64,
+    pub(super) in_flight_bytes: u64,
     /// When the packets sent so far would have left at an even pace.
     drains_at: Instant,
     paused_until: Option<Instant>,
@@ -63,25 +63,20 @@ impl Pacer {
         }
     }
 
-    /// Notes a loss in a queue. Two jumbo packets can fill that of a slow link, and no window is smaller.
+    /// Two jumbo packets can fill the queue of a slow link, and no window is smaller.
     /// Other connections would lose all their packets for seconds, so a pause lets the queue drain.
-    pub(super) fn on_overflow(
+    pub(super) fn pause(
         &mut self,
         now: Instant,
         queue_delay: Duration,
         window: u64,
         round_trip: Duration,
     ) {
-        self.has_overflowed = true;
         if window <= 4 * self.packet_bytes && queue_delay > round_trip && !self.wake_at.is_closed()
         {
             let resumes_at = now + queue_delay.min(PAUSE_MAX);
             self.wake_at.send_replace(*self.paused_until.get_or_insert(resumes_at));
         }
-    }
-
-    pub(super) const fn on_acks(&mut self, in_flight_bytes: u64) {
-        self.in_flight_bytes = in_flight_bytes;
     }
 
     pub(super) const fn on_lost(&mut self, bytes: u64) {
@@ -155,7 +150,7 @@ mod tests {
         for (window, paused_window) in [(2 * PACKET_BYTES, 1), (WINDOW, WINDOW)] {
             let mut pacer = Pacer::new(start, PACKET_BYTES);
             let wake_at = pacer.subscribe();
-            pacer.on_overflow(start, queue_delay, window, queue_delay / 20);
+            pacer.pause(start, queue_delay, window, queue_delay / 20);
             assert_eq!(pacer.limit(window, || start), paused_window);
             assert_eq!(pacer.limit(window, || *wake_at.borrow()), window);
         }

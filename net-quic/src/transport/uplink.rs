@@ -10,7 +10,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -39,6 +39,8 @@ struct Losses {
     /// Spares each acknowledgement the lock.
     count: AtomicU64,
     last: Mutex<Option<Sample>>,
+    /// Until when a connection that loses all its packets, and so learns of no loss, may send another.
+    starved_until: Mutex<Option<Instant>>,
 }
 
 /// One connection's view of the losses of its endpoint. Each clone is for another connection.
@@ -55,6 +57,10 @@ impl Uplink {
             *self.losses.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(before);
             self.seen_count = self.losses.count.fetch_add(1, Relaxed) + 1;
         }
+    }
+
+    pub(super) fn starved_until(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.losses.starved_until.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether this connection should slow down for a new loss of another one.

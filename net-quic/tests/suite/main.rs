@@ -37,6 +37,7 @@ mod rotation;
 mod service_options;
 mod session_limit;
 mod sessions;
+mod shared_uplink;
 mod silent_nodes;
 mod simulation;
 mod typed;
