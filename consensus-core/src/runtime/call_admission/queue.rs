@@ -76,7 +76,8 @@ impl CallQueue {
     pub(in crate::runtime) fn has_next_call(&self) -> bool {
         let oldest_call = self.turns.front().and_then(|source| self.queues.get(source)?.front());
         self.paused_until.is_none()
-            && oldest_call.is_some_and(|call| self.window.has_room(call.deadline))
+            && oldest_call
+                .is_some_and(|held| self.window.has_room(held.call.call.body.len(), held.deadline))
     }
 
     pub(in crate::runtime) const fn has_open_calls(&self) -> bool {
@@ -98,9 +99,9 @@ impl CallQueue {
         call: &QueuedCall,
         deadline: Time,
     ) -> Verdict {
-        let timeout = deadline.since(now);
-        let has_room = self.held_count == 0 && self.window.has_room(deadline)
-            || self.window.has_room_beside_larger_calls(call.call.body.len());
+        let (body_bytes, timeout) = (call.call.body.len(), deadline.since(now));
+        let has_room = self.held_count == 0 && self.window.has_room(body_bytes, deadline)
+            || self.window.has_room_beside_larger_calls(body_bytes);
         if !has_room {
             self.window.on_full();
             if timeout < self.window.time_needed() {
@@ -260,7 +261,7 @@ impl CallQueue {
         if self.charges.len() <= index {
             self.charges.resize(index + 1, None);
         }
-        if self.held_count > 0 && !self.window.has_room(deadline) {
+        if self.held_count > 0 && !self.window.has_room(body_bytes, deadline) {
             self.overtaking_call.get_or_insert(id);
         }
         self.charges[index] = Some(self.window.admit(now, Work::of_call(body_bytes), deadline));

@@ -468,6 +468,18 @@ fn small_calls_do_not_wait_for_the_bytes_of_large_ones() {
     assert_eq!([admitted_count(16), admitted_count(1 << 20)], [123, 0]);
 }
 
+#[test]
+fn small_calls_do_not_take_the_places_of_large_ones() {
+    let admitted_count = |small_count| {
+        let mut admission = CallQueue::new(Arc::default());
+        (0..small_count).for_each(|id| {
+            admission.on_admitted(Time::ZERO, CallId(1_000 + id), 16, Time::ZERO + SECOND)
+        });
+        count_admitted(&mut admission, Time::ZERO, 1 << 20)
+    };
+    assert_eq!([0, 100, 128].map(admitted_count), [4, 4, 0]);
+}
+
 /// Many sessions open while a few callers write, and then they all write.
 #[test]
 fn small_calls_among_large_ones_reserve_no_room_for_more_large_ones() {

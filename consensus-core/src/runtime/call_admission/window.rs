@@ -90,8 +90,8 @@ impl Window {
         window
     }
 
-    /// Whether a call with this deadline may be admitted.
-    pub(super) fn has_room(&self, deadline: Time) -> bool {
+    /// Whether a call of this size and deadline may be admitted.
+    pub(super) fn has_room(&self, body_bytes: usize, deadline: Time) -> bool {
         let mut limit = self.limit;
         if self.is_lenient() {
             // A call that has waited gets no less room, or a window that is still growing would starve it.
@@ -100,9 +100,11 @@ impl Window {
             let burst_end = self.round.initial + self.path.capacity * BURST_SECONDS_MAX;
             limit = limit.max(fitting.min(burst_end));
         }
+        // Small calls do not take the places of the few large ones that are always admitted.
+        let large_calls = || Work::of_call(body_bytes) * self.calls_min();
         self.open.is_below(limit)
             || self.may_exceed_limit
-            || self.open.is_below(limit.max(self.minimum()))
+            || self.open.is_below(limit.max(self.minimum()).max(large_calls()))
             || self.open.calls < self.calls_min()
     }
 

@@ -374,14 +374,15 @@ fn a_burst_leaves_no_trace<A: Runnable>(
 }
 
 /// Seeds that have found a bug: readers of a key beside its writers; a large value in that key; reads beside
-/// an import; small writes beside large ones; a queue that takes half the timeout, and one that takes 80 %
-/// of it; late responses that fill a connection; and a connection that takes jitter for loss.
+/// an import; small writes beside large ones, and the reverse; a queue that takes half the timeout, and one that takes
+/// 80 % of it; late responses that fill a connection; and a connection that takes jitter for loss.
 /// Transactions also get a light load, which they serve without admission.
 const HOT_READERS_SEED: u64 = 9;
 const LARGE_HOT_VALUE_SEED: u64 = 70_185;
 const QUEUED_WRITERS_SEED: u64 = 230_173;
 const IMPORT_SEED: u64 = 26;
 const SMALL_WRITES_SEED: u64 = 37;
+const LARGE_WRITES_SEED: u64 = 190_049;
 const LONG_QUEUE_SEED: u64 = 70_124;
 const NEARLY_LATE_SEED: u64 = 170_116;
 const LATE_RESPONSES_SEED: u64 = 150_074;
@@ -415,7 +416,7 @@ mixed_load_tests! {
     in_twophase: TwoPhase, |_| Default::default(), false, [LIGHT_LOAD_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
     // Classic mode assumes bounded delays, which a full link does not have.
     in_threephase: ThreePhase, |_| threephase::Options { mode: threephase::Mode::Quorum, ..Default::default() }, false, [LIGHT_LOAD_SEED, NEARLY_LATE_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
-    in_a_replicated_coordinator: OverRaft, |_| Default::default(), false, [LIGHT_LOAD_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
+    in_a_replicated_coordinator: OverRaft, |_| Default::default(), false, [LIGHT_LOAD_SEED, LARGE_WRITES_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
     in_shards: OverShards, |shards| sharded::Options { shards, ..Default::default() }, false, [LIGHT_LOAD_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
     in_groups: Raft, |_| Default::default(), true, [IMPORT_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
 }
