@@ -259,6 +259,13 @@ pub trait Service<P: Protocol> {
         self.wrapped().is_some_and(|inner| inner.only_reads(call))
     }
 
+    /// Whether `call` is admitted among the reads. Unlike one that [only reads](Self::only_reads), it may
+    /// write a few bytes, such as a lock.
+    #[doc(hidden)]
+    fn is_query(&self, call: &Call) -> bool {
+        self.wrapped().map_or_else(|| self.only_reads(call), |inner| inner.is_query(call))
+    }
+
     /// Whether `call` is an operator's repair that writes only a few bytes. Such a call may use the
     /// disk space that is kept for compaction.
     #[doc(hidden)]

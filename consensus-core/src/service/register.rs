@@ -565,6 +565,10 @@ where
         Some(super::ServiceLimits::Register(self.limits))
     }
 
+    fn is_query(&self, call: &Call) -> bool {
+        matches!(kv::decode(call.body.clone()), Ok(Operation::Get { .. } | Operation::WhoLeads {}))
+    }
+
     fn disk_use(&self, call: &Call) -> super::DiskUse {
         match kv::decode(call.body.clone()) {
             // A read writes only to complete an interrupted proposal.

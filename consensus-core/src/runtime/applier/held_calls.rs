@@ -26,7 +26,7 @@ impl<A: Algorithm> ServiceRunner<A> {
         // In the order of `BusyWindows::new_queues`: writes, reads, openings of sessions.
         let queue_index = match &queued_call.call {
             call if call.sequence == Sequence(0) && call.body.is_empty() => 2,
-            call => usize::from(self.service.only_reads(call)),
+            call => usize::from(self.service.is_query(call)),
         };
         let verdict = self.admission[queue_index].judge(now, &queued_call, deadline);
         // A repair may be what the open calls wait for, and a full disk has its own rejection.

@@ -148,6 +148,13 @@ impl<P: Protocol<Request = Request, Event = Event>> Service<P> for StoreService 
         self.failure.as_deref()
     }
 
+    fn is_query(&self, call: &Call) -> bool {
+        matches!(
+            Operation::decode(call.body.clone()),
+            Ok(Operation::Read { .. } | Operation::Scan { .. })
+        )
+    }
+
     fn disk_use(&self, call: &Call) -> DiskUse {
         let adds_nothing = |step: &Step| match step {
             Step::Delete { .. } | Step::Expect { .. } | Step::Lock { .. } => true,
