@@ -3,7 +3,7 @@
 //! While calls meet their deadlines, the window is *lenient*: it admits whatever the path's capacity
 //! can finish in time. A stall, a burst or a long queue of patient callers is no overload.
 //!
-//! Once calls miss them or are about to, the window keeps the queue short, until no call waits any more. As in
+//! Once calls miss them or are about to, the window keeps the queue short, until the demand fits again. As in
 //! TCP Vegas, the signal is the latency above the [base](super::path). The window measures the base the way
 //! BBR does: when the latency is too high, it drains its own queue, and takes the latency that remains.
 //!
@@ -66,6 +66,8 @@ pub(super) struct Window {
     allowed_latency: Duration,
     /// Whether calls were late in the last round, or more were offered than fit their timeout.
     is_overloaded: bool,
+    /// For how long no round has shown a reason for a short queue.
+    calm_time: Duration,
     /// The highest rate since the last lenient round. `None` once a longer queue is known not to help.
     best_rate: Option<Work>,
     /// Whether the latency has ever been too high.
@@ -212,7 +214,7 @@ impl Window {
     pub(super) fn on_missed(&mut self, time: Duration) -> bool {
         let is_avoidable = time >= self.allowed_latency * 3 / 2;
         if is_avoidable && self.is_lenient() {
-            self.phase = Phase::Probing;
+            (self.phase, self.calm_time) = (Phase::Probing, Duration::ZERO);
         }
         is_avoidable
     }
@@ -326,7 +328,7 @@ impl Window {
         }
     }
 
-    /// Leaves the lenient phase on evidence of overload, and returns when nothing is held back.
+    /// Leaves the lenient phase on evidence of overload, and returns when that has passed.
     fn choose_phase(&mut self, round: &Round, elapsed: Duration, held: usize, will_be_late: bool) {
         // A call that was rejected early would otherwise still be waiting.
         let rejected = round.rejected_count as f64 * self.time_needed().div_duration_f64(elapsed);
@@ -339,7 +341,11 @@ impl Window {
         let is_crowded = demand.min(round.initial.calls + held as f64) > LIMIT_MIN.calls;
         let is_contended = self.path.has_conflicts && is_crowded;
         let is_still_full = round.was_full && !self.is_lenient();
-        let needs_short_queue = self.is_overloaded || will_be_late || is_contended || is_still_full;
+        let has_reason = self.is_overloaded || will_be_late || is_contended;
+        self.calm_time = if has_reason { Duration::ZERO } else { self.calm_time + elapsed };
+        // An overload shows again within a timeout. The conflicts of a crowd show only in a long queue.
+        let may_recur = self.calm_time < self.path.timeout || is_crowded;
+        let needs_short_queue = has_reason || is_still_full && may_recur;
         self.phase = if needs_short_queue { Phase::Probing } else { Phase::Lenient };
         // Calls that share work complete faster the more of them are open, so cuts can sustain an overload
         // that a few late calls began. Retries inflate the demand, and aborts the rate.

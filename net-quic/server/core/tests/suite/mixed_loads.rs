@@ -381,6 +381,8 @@ const HOT_READERS_SEED: u64 = 9;
 const LARGE_HOT_VALUE_SEED: u64 = 70_185;
 const QUEUED_WRITERS_SEED: u64 = 230_173;
 const IMPORT_SEED: u64 = 26;
+const PAXOS_IMPORT_SEED: u64 = 250_006;
+const SHARDS_IMPORT_SEED: u64 = 190_015;
 const SMALL_WRITES_SEED: u64 = 37;
 const LARGE_WRITES_SEED: u64 = 190_049;
 const LONG_QUEUE_SEED: u64 = 70_124;
@@ -410,14 +412,14 @@ macro_rules! mixed_load_tests {
 }
 
 mixed_load_tests! {
-    in_paxos: Paxos, |_| Default::default(), false, [IMPORT_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, QUEUED_WRITERS_SEED];
+    in_paxos: Paxos, |_| Default::default(), false, [IMPORT_SEED, PAXOS_IMPORT_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, QUEUED_WRITERS_SEED];
     in_multipaxos: MultiPaxos, |_| Default::default(), false, [IMPORT_SEED, LONG_QUEUE_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, LATE_RESPONSES_SEED];
     in_raft: Raft, |_| Default::default(), false, [IMPORT_SEED, SMALL_WRITES_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, JITTER_SEED];
     in_twophase: TwoPhase, |_| Default::default(), false, [LIGHT_LOAD_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
     // Classic mode assumes bounded delays, which a full link does not have.
     in_threephase: ThreePhase, |_| threephase::Options { mode: threephase::Mode::Quorum, ..Default::default() }, false, [LIGHT_LOAD_SEED, NEARLY_LATE_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
     in_a_replicated_coordinator: OverRaft, |_| Default::default(), false, [LIGHT_LOAD_SEED, LARGE_WRITES_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
-    in_shards: OverShards, |shards| sharded::Options { shards, ..Default::default() }, false, [LIGHT_LOAD_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
+    in_shards: OverShards, |shards| sharded::Options { shards, ..Default::default() }, false, [LIGHT_LOAD_SEED, SHARDS_IMPORT_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
     in_groups: Raft, |_| Default::default(), true, [IMPORT_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
 }
 
