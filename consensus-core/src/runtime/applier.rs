@@ -471,8 +471,9 @@ impl<A: Algorithm> ServiceRunner<A> {
         }
         self.calls.deliver_responses(responses, &mut self.wakers, on_completed);
         if let Some(now) = admission_time {
-            let conflict_count = self.service.conflict_count();
-            for queue in &mut self.admission {
+            // Only a shorter queue of writes prevents conflicts.
+            let conflict_counts = [self.service.conflict_count(), 0, 0];
+            for (queue, conflict_count) in self.admission.iter_mut().zip(conflict_counts) {
                 queue.on_batch_ended(now, conflict_count);
             }
         }
