@@ -126,11 +126,10 @@ impl Path {
         (self.timeout / 3).max(fast_latency).max(ROUND_MIN)
     }
 
-    /// Whether a base of the current latency is more than the path seemed to need, but leaves calls enough time.
+    /// Whether a base of the current latency is more than the path seemed to need, but within the timeout.
     /// No round trip shows a slow disk, and cuts would only lower the rate.
     pub(super) fn has_slowed(&self) -> bool {
-        !self.has_conflicts
-            && (self.allowed_max(false)..self.timeout * 2 / 3).contains(&self.latency)
+        !self.has_conflicts && (self.allowed_max(false)..self.timeout).contains(&self.latency)
     }
 
     /// The upper limit of the allowed latency, whatever base was measured. A group that shares its host

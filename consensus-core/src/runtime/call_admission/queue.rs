@@ -139,7 +139,7 @@ impl CallQueue {
             return None;
         }
         if self.burst.0 != now {
-            self.burst = (now, self.window.open());
+            self.burst = (now, self.window.open);
             // A turn ends with its burst, or a source with stuck calls would get all later room.
             if self.turn.calls > 0.0 {
                 self.previous_turn = mem::take(&mut self.turn);
@@ -186,7 +186,7 @@ impl CallQueue {
     /// After a large call, a turn has room for many small ones, as in deficit round robin.
     fn is_turn_over(&self) -> bool {
         let calls_min =
-            (self.window.open().calls as usize / TURNS_PER_WINDOW_MIN).min(self.queues.len() / 2);
+            (self.window.open.calls as usize / TURNS_PER_WINDOW_MIN).min(self.queues.len() / 2);
         self.turn.calls as usize >= calls_min && 2.0 * self.turn.cost() > self.previous_turn.cost()
     }
 

@@ -480,6 +480,19 @@ fn small_calls_do_not_take_the_places_of_large_ones() {
     assert_eq!([0, 100, 128].map(admitted_count), [4, 4, 0]);
 }
 
+/// The stall makes a few calls late. A shorter queue cannot help, because the delay is not a queue.
+#[test]
+fn a_disk_that_takes_most_of_the_timeout_keeps_its_rate() {
+    for (callers, delay) in [(40, 130 * MS), (100, 130 * MS), (100, 150 * MS)] {
+        let (earlier_delay, slow_from) = (50 * MS, Time::ZERO + 2 * SECOND);
+        let path = Path { delay, earlier_delay, slow_from, stall: 100 * MS, ..INSTANT };
+        let source = Source { callers, timeout: 200 * MS, path };
+        let outcome = run_groups(1, 12, &[source], 256, usize::MAX)[0];
+        let share = f64::from(outcome.in_time) * delay.as_secs_f64() / 10.0 / callers as f64;
+        assert!(share >= 0.7, "{callers}, {delay:?}: {outcome:?}");
+    }
+}
+
 /// Many sessions open while a few callers write, and then they all write.
 #[test]
 fn small_calls_among_large_ones_reserve_no_room_for_more_large_ones() {

@@ -3,7 +3,7 @@
 //! While calls meet their deadlines, the window is *lenient*: it admits whatever the path's capacity
 //! can finish in time. A stall, a burst or a long queue of patient callers is no overload.
 //!
-//! Once calls miss them or are about to, the window keeps the queue short, until the demand fits again. As in
+//! Once calls miss them or are about to, the window keeps the queue short, until no call waits any more. As in
 //! TCP Vegas, the signal is the latency above the [base](super::path). The window measures the base the way
 //! BBR does: when the latency is too high, it drains its own queue, and takes the latency that remains.
 //!
@@ -66,8 +66,8 @@ pub(super) struct Window {
     allowed_latency: Duration,
     /// Whether calls were late in the last round, or more were offered than fit their timeout.
     is_overloaded: bool,
-    /// For how long no round has shown a reason for a short queue.
-    calm_time: Duration,
+    /// The time since the last alarm. `None` once an overload or a crowd has confirmed it.
+    calm_time: Option<Duration>,
     /// The highest rate since the last lenient round. `None` once a longer queue is known not to help.
     best_rate: Option<Work>,
     /// Whether the latency has ever been too high.
@@ -76,7 +76,7 @@ pub(super) struct Window {
     has_seen_queue: bool,
     /// The number of windows of this host and kind that have open calls.
     busy_count: Arc<AtomicUsize>,
-    open: Work,
+    pub(super) open: Work,
     /// The total since the start.
     completed: Work,
     /// When a call was last admitted or ended.
@@ -147,10 +147,6 @@ impl Window {
         self.open.calls == 0.0
     }
 
-    pub(super) const fn open(&self) -> Work {
-        self.open
-    }
-
     const fn is_lenient(&self) -> bool {
         matches!(self.phase, Phase::Lenient)
     }
@@ -167,11 +163,8 @@ impl Window {
     /// The time that a call needs once it is admitted, with a reserve for the queue to grow. A large
     /// reserve costs nothing under overload, when another call can take the place of a rejected one.
     pub(super) fn time_needed(&self) -> Duration {
-        if self.path.latency.is_zero() {
-            PROMPT_LATENCY
-        } else {
-            self.path.latency + self.allowed_latency / if self.is_overloaded { 1 } else { 4 }
-        }
+        let reserve = self.allowed_latency / if self.is_overloaded { 1 } else { 4 };
+        if self.path.latency.is_zero() { PROMPT_LATENCY } else { self.path.latency + reserve }
     }
 
     /// Whether `work` is known to take longer than `time`.
@@ -214,7 +207,7 @@ impl Window {
     pub(super) fn on_missed(&mut self, time: Duration) -> bool {
         let is_avoidable = time >= self.allowed_latency * 3 / 2;
         if is_avoidable && self.is_lenient() {
-            (self.phase, self.calm_time) = (Phase::Probing, Duration::ZERO);
+            (self.phase, self.calm_time) = (Phase::Probing, Some(Duration::ZERO));
         }
         is_avoidable
     }
@@ -339,14 +332,16 @@ impl Window {
         self.is_overloaded = round.has_late_calls || exceeds_capacity;
         // A burst that has just arrived and has found room is not the cause of the conflicts.
         let is_crowded = demand.min(round.initial.calls + held as f64) > LIMIT_MIN.calls;
-        let is_contended = self.path.has_conflicts && is_crowded;
         let is_still_full = round.was_full && !self.is_lenient();
-        let has_reason = self.is_overloaded || will_be_late || is_contended;
-        self.calm_time = if has_reason { Duration::ZERO } else { self.calm_time + elapsed };
-        // An overload shows again within a timeout. The conflicts of a crowd show only in a long queue.
-        let may_recur = self.calm_time < self.path.timeout || is_crowded;
-        let needs_short_queue = has_reason || is_still_full && may_recur;
-        self.phase = if needs_short_queue { Phase::Probing } else { Phase::Lenient };
+        let has_reason =
+            self.is_overloaded || will_be_late || self.path.has_conflicts && is_crowded;
+        let calm_time = if self.is_lenient() { Some(Duration::ZERO) } else { self.calm_time };
+        let calm_time = calm_time.filter(|_| !self.is_overloaded && !is_crowded);
+        self.calm_time =
+            calm_time.map(|time| if has_reason { Duration::ZERO } else { time + elapsed });
+        // Callers in a closed loop keep a short queue full, so a false alarm must end by itself.
+        let may_recur = is_still_full && self.calm_time.is_none_or(|time| time < self.path.timeout);
+        self.phase = if has_reason || may_recur { Phase::Probing } else { Phase::Lenient };
         // Calls that share work complete faster the more of them are open, so cuts can sustain an overload
         // that a few late calls began. Retries inflate the demand, and aborts the rate.
         let (timeout, is_futile) = (self.path.timeout, will_be_late || self.path.has_conflicts);
@@ -379,7 +374,7 @@ impl Window {
     fn measure_latency(&mut self, now: Time, round: &Round) {
         let allowance = if self.path.has_conflicts { PROMPT_LATENCY } else { LATENCY_ALLOWED_MIN };
         let latency = round.slow.get();
-        self.path.latency = latency;
+        let previous_latency = mem::replace(&mut self.path.latency, latency);
         if latency.is_zero() {
             self.allowed_latency = allowance;
             return;
@@ -390,9 +385,16 @@ impl Window {
         if matches!(self.phase, Phase::Draining { .. }) || !self.exceeds_minimum(round.peak) {
             // This is the base. A lost packet delays the calls behind it by a round trip, which is no queue.
             self.allowed_latency = latency * 3 / 2 + allowance / 2 + self.path.round_trip;
-            // The few calls that are always admitted may be a queue, and so may those of other groups.
-            let is_own_base = self.limit.calls > 2.0 * self.calls_min() && self.sharer_count() == 1;
-            if self.has_been_late && is_own_base && self.path.has_slowed() {
+            // Other groups' calls may be a queue. So may the few that are always admitted, unless more took hardly longer.
+            let few_calls = 2.0 * self.calls_min();
+            let is_base = match self.phase {
+                _ if self.limit.calls > few_calls => latency < self.path.timeout * 2 / 3,
+                Phase::Draining { previous_limit, .. } if previous_limit.calls > few_calls => {
+                    latency > previous_latency * 3 / 4
+                }
+                _ => false,
+            };
+            if self.has_been_late && is_base && self.sharer_count() == 1 && self.path.has_slowed() {
                 (self.path.lowest_latency, self.has_seen_queue) = (Default::default(), false);
                 self.path.lowest_latency.add(now, latency);
             }
