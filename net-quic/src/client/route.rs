@@ -61,15 +61,15 @@ pub(super) enum ResendPolicy {
 
 /// How long an attempt lasts.
 #[derive(Clone, Copy)]
-pub(super) struct Patience {
+pub(super) struct RouteTimeouts {
     /// For a node that serves no call.
     pub(super) silent: Duration,
     /// For a node that serves other calls, where another attempt would only add to its load. The node
-    /// is told this time.
+    /// receives this timeout with the call.
     pub(super) serving: Duration,
 }
 
-impl From<Duration> for Patience {
+impl From<Duration> for RouteTimeouts {
     fn from(timeout: Duration) -> Self {
         Self { silent: timeout, serving: timeout }
     }
@@ -342,13 +342,13 @@ impl Client {
     /// Sends a request to the leader. Nearly always that is the first node, and it is connected.
     pub(super) async fn route(
         &self,
-        patience: Patience,
+        timeouts: RouteTimeouts,
         operation: &LeaderRequest,
         policy: ResendPolicy,
     ) -> Result<Answer, CallError> {
         let now = Instant::now();
-        let deadlines = [patience.silent, patience.serving].map(|time| deadline::after(now, time));
-        let node = self.first_target(policy).filter(|_| !patience.silent.is_zero());
+        let deadlines = [timeouts.silent, timeouts.serving].map(|time| deadline::after(now, time));
+        let node = self.first_target(policy).filter(|_| !timeouts.silent.is_zero());
         let known_epoch = self.leader.epoch();
         let search = match node.and_then(|node| self.usable_connection(node, policy)) {
             Some(connection) => {

@@ -1,7 +1,7 @@
 //! Sessions: calls that are retried until there is a response, and executed at most once.
 
 use crate::client::Client;
-use crate::client::route::{LeaderRequest, Patience, ResendPolicy};
+use crate::client::route::{LeaderRequest, ResendPolicy, RouteTimeouts};
 use crate::error::CallError;
 use crate::random;
 use crate::transport::deadline;
@@ -351,8 +351,10 @@ impl Session {
                 _ => ResendPolicy::Never,
             };
             let serving = if self.attempt_timeout.is_some() { timeout } else { time_remaining };
-            let response =
-                self.client.route(Patience { silent: timeout, serving }, request, policy).await;
+            let response = self
+                .client
+                .route(RouteTimeouts { silent: timeout, serving }, request, policy)
+                .await;
             let mut retry_delay = RETRY_DELAY;
             // Add jitter, so that clients that were rejected together do not retry together.
             let mut next_backoff = || {

@@ -66,7 +66,7 @@ pub(super) struct Window {
     allowed_latency: Duration,
     /// Whether calls were late in the last round, or more were offered than fit their timeout.
     is_overloaded: bool,
-    /// The time since the last alarm. `None` once an overload or a crowd has confirmed it.
+    /// The time since the last sign of overload. `None` once overload is confirmed, or demand exceeds [`LIMIT_MIN`].
     calm_time: Option<Duration>,
     /// The highest rate since the last lenient round. `None` once a longer queue is known not to help.
     best_rate: Option<Work>,
@@ -385,7 +385,8 @@ impl Window {
         if matches!(self.phase, Phase::Draining { .. }) || !self.exceeds_minimum(round.peak) {
             // This is the base. A lost packet delays the calls behind it by a round trip, which is no queue.
             self.allowed_latency = latency * 3 / 2 + allowance / 2 + self.path.round_trip;
-            // Other groups' calls may be a queue. So may the few that are always admitted, unless more took hardly longer.
+            // The few calls that are always admitted may form a queue, but then the cut would have lowered the latency.
+            // The queue of another group cannot be ruled out.
             let few_calls = 2.0 * self.calls_min();
             let is_base = match self.phase {
                 _ if self.limit.calls > few_calls => latency < self.path.timeout * 2 / 3,
