@@ -46,6 +46,9 @@ pub(super) enum ShardRequest {
     Scan { cut: Transaction, after: Option<Bytes>, bytes: u32 },
     /// Like `Read`, but asks for [`Reply::FoundInGeneration`]. A host of release 0.1.4 ignores it.
     ReadWithGeneration { keys: Vec<Bytes> },
+    /// Like `ReadWithGeneration`, but the reply omits the value of a key that has the version given for it.
+    /// A host of release 0.1.5 ignores it.
+    ReadChanged { keys: Vec<Bytes>, versions: Vec<Option<Transaction>> },
 }
 
 codec! {
@@ -57,6 +60,7 @@ codec! {
         5 since 1 Log => Change { since, change },
         6 since 1 Log => Scan { cut, after, bytes },
         7 since 1 Log => ReadWithGeneration { keys },
+        8 since 1 Log => ReadChanged { keys, versions },
     }
 }
 

@@ -11,6 +11,7 @@
 //! A timeout at the gateway does not abort a transaction. If one of its requests went unanswered,
 //! the transaction may have committed or may still commit, and the client gets [`Answer::Unknown`].
 
+mod known_values;
 mod resend;
 mod shared_reads;
 
@@ -32,11 +33,11 @@ use crate::{
 };
 use alloc::{
     collections::{BTreeMap, BTreeSet},
-    vec,
     vec::Vec,
 };
 use bytes::Bytes;
 use core::time::Duration;
+use known_values::KnownValues;
 
 /// How long to wait for a shard's reply before probing the shard.
 pub(super) const RESEND_TIMEOUT: Duration = Duration::from_millis(100);
@@ -99,6 +100,8 @@ struct Read {
     keys: Vec<Bytes>,
     /// The result of the previous complete round, unless a key was locked.
     previous_round: Option<Round>,
+    /// Changes only between attempts, because the replies of an attempt refer to it.
+    known_values: KnownValues,
     /// The replies of the current round, by shard.
     replies: SortedMap<NodeId, Round>,
     /// The number of shards that hold the keys.
@@ -189,9 +192,12 @@ impl Read {
             replies.map(|(shard, reply)| (shard, reply.items.into_iter())).collect();
         let items = self.keys.iter().map(|key| {
             let shard_items = items_by_shard.get_mut(&shard_of(key, shard_count));
-            shard_items.and_then(Iterator::next).unwrap_or_default()
+            self.known_values
+                .complete(key, shard_items.and_then(Iterator::next).unwrap_or_default())
         });
-        Round { items: items.collect(), is_locked, generations }
+        let items: Vec<Item> = items.collect();
+        self.known_values = KnownValues::new(&self.keys, &items);
+        Round { items, is_locked, generations }
     }
 }
 
@@ -421,18 +427,28 @@ impl Gateway {
                 transact_request(ClientId(0), Sequence(0), &mut steps.collect())
             }
             Task::Read(read) => {
-                let request_for = |keys| match read.mode {
-                    ReadMode::FetchLockedValues(transaction) => {
-                        ShardRequest::Seen { transaction, keys }
-                    }
-                    ReadMode::RoundsWithGenerations => ShardRequest::ReadWithGeneration { keys },
-                    ReadMode::Rounds | ReadMode::LockKeys => ShardRequest::Read { keys },
-                };
                 let mut keys_by_shard = read.keys_by_shard(self.shard_count);
                 read.shard_count = keys_by_shard.len();
                 keys_by_shard.retain(|shard, _| !read.replies.contains_key(shard));
-                let keys_by_shard = keys_by_shard.into_iter();
-                keys_by_shard.map(|(shard, keys)| (shard, encode(&request_for(keys)))).collect()
+                let request_for = |(shard, keys): (NodeId, Vec<Bytes>)| {
+                    let may_omit =
+                        |_: &_| self.probes.get(&shard).is_none_or(|probes| !probes.has_lost_read);
+                    let request =
+                        match (read.mode, read.known_values.versions(&keys).filter(may_omit)) {
+                            (ReadMode::FetchLockedValues(transaction), _) => {
+                                ShardRequest::Seen { transaction, keys }
+                            }
+                            (_, Some(versions)) => ShardRequest::ReadChanged { keys, versions },
+                            (ReadMode::RoundsWithGenerations, None) => {
+                                ShardRequest::ReadWithGeneration { keys }
+                            }
+                            (ReadMode::Rounds | ReadMode::LockKeys, None) => {
+                                ShardRequest::Read { keys }
+                            }
+                        };
+                    (shard, encode(&request))
+                };
+                keys_by_shard.into_iter().map(request_for).collect()
             }
         };
         if requests.is_empty() {
@@ -526,8 +542,13 @@ impl Gateway {
                 let reply = Round { items, is_locked, generations: Vec::new() };
                 self.on_found(now, call_number, shard, reply, out);
             }
-            (Reply::FoundInGeneration { items, locked: is_locked, generation }, Task::Read(_)) => {
-                let reply = Round { items, is_locked, generations: vec![generation] };
+            (
+                Reply::FoundInGeneration { items, locked: is_locked, generation },
+                Task::Read(read),
+            ) => {
+                let is_requested = read.mode == ReadMode::RoundsWithGenerations;
+                let generations = is_requested.then_some(generation).into_iter().collect();
+                let reply = Round { items, is_locked, generations };
                 self.on_found(now, call_number, shard, reply, out);
             }
             // The commit point has passed: the decision is committed in the coordinating shard's
@@ -627,6 +648,9 @@ impl Gateway {
         // Otherwise two equal rounds prove that all values coexisted between them. A locked key may
         // be stale, because its transaction may already have committed.
         let round = read.finish_round(self.shard_count);
+        if let Some(readers) = self.readers.get_mut(&read.body) {
+            readers.known_values = read.known_values.clone();
+        }
         let is_locked = round.is_locked;
         let is_consistent = shard_count == 1
             || self.reads_once

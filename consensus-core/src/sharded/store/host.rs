@@ -46,10 +46,11 @@ struct PendingRead {
 }
 
 /// What a read returns.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 enum ReadKind {
     Current,
-    CurrentWithGeneration,
+    /// Without the values of these versions, which are in the order of the keys.
+    CurrentWithGeneration(Vec<Option<Transaction>>),
     /// The values that this transaction read under its locks.
     LockedBy(Transaction),
 }
@@ -218,7 +219,20 @@ impl HostedShard {
                 self.begin_read(requester, keys, ReadKind::Current, requests);
             }
             ShardRequest::ReadWithGeneration { keys } => {
-                self.begin_read(requester, keys, ReadKind::CurrentWithGeneration, requests);
+                self.begin_read(
+                    requester,
+                    keys,
+                    ReadKind::CurrentWithGeneration(Vec::new()),
+                    requests,
+                );
+            }
+            ShardRequest::ReadChanged { keys, versions } => {
+                self.begin_read(
+                    requester,
+                    keys,
+                    ReadKind::CurrentWithGeneration(versions),
+                    requests,
+                );
             }
             ShardRequest::Seen { transaction, keys } => {
                 self.begin_read(requester, keys, ReadKind::LockedBy(transaction), requests);
@@ -268,6 +282,7 @@ impl HostedShard {
         match request {
             ShardRequest::Read { keys }
             | ShardRequest::ReadWithGeneration { keys }
+            | ShardRequest::ReadChanged { keys, .. }
             | ShardRequest::Seen { keys, .. } => !keys.iter().all(|key| self.owns(key)),
             // The shard of the first key coordinates, and routes the other steps itself.
             ShardRequest::Transact { steps, .. } => {
@@ -607,8 +622,8 @@ impl HostedShard {
 
     /// Builds the reply to a read, or rejects the read if the reply would be too long.
     fn read_reply(&self, read: &PendingRead) -> Reply {
-        let (items, locked) = match read.kind {
-            ReadKind::Current | ReadKind::CurrentWithGeneration => self.store.read(&read.keys),
+        let (mut items, locked) = match read.kind {
+            ReadKind::Current | ReadKind::CurrentWithGeneration(_) => self.store.read(&read.keys),
             ReadKind::LockedBy(transaction) => {
                 match self.store.locked_values(transaction, &read.keys) {
                     Some(items) => (items, false),
@@ -619,9 +634,13 @@ impl HostedShard {
         if items.iter().map(|item| item.encoded_len_max(&[])).sum::<usize>() > self.read_bytes_max {
             return Reply::Refused { reason: Bytes::from_static(refusal::TOO_LONG) };
         }
-        match read.kind {
+        match &read.kind {
             ReadKind::Current | ReadKind::LockedBy(_) => Reply::Found { items, locked },
-            ReadKind::CurrentWithGeneration => {
+            ReadKind::CurrentWithGeneration(known_versions) => {
+                for (item, known_version) in items.iter_mut().zip(known_versions) {
+                    item.value
+                        .take_if(|_| known_version.is_some() && item.version == *known_version);
+                }
                 let generation = (self.incarnation, self.store.generation());
                 Reply::FoundInGeneration { items, locked, generation }
             }

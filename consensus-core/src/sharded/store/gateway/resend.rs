@@ -28,6 +28,8 @@ pub(super) struct Probes {
     /// An upper bound on the round trip to the shard's host. A probe's reply replaces it. Any other
     /// reply includes the shard's work, and so can only lower it.
     round_trip: Option<Duration>,
+    /// Whether the shard's incarnation may be of a release that ignores [`ShardRequest::ReadChanged`].
+    pub(super) has_lost_read: bool,
 }
 
 impl Probes {
@@ -158,6 +160,7 @@ impl Gateway {
         // The new host may be further away.
         self.probes.entry(shard).or_default().round_trip = None;
         self.resend_lost(now, shard, |_| true, out);
+        self.probes.entry(shard).or_default().has_lost_read = false;
     }
 
     fn resend_lost(
@@ -177,7 +180,10 @@ impl Gateway {
             .map(|(call_number, _)| *call_number)
             .collect();
         for call_number in call_numbers {
-            match self.pending_calls.get_mut(&call_number).map(|call| &mut call.task) {
+            let task = self.pending_calls.get_mut(&call_number).map(|call| &mut call.task);
+            self.probes.entry(shard).or_default().has_lost_read |=
+                matches!(task, Some(Task::Read(_)));
+            match task {
                 // A host of release 0.1.4 would ignore the request again. Locks need no generations.
                 Some(Task::Read(read)) if read.mode == ReadMode::RoundsWithGenerations => {
                     read.mode = ReadMode::LockKeys;

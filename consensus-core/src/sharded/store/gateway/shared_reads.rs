@@ -5,7 +5,7 @@
 //! reply to the write that replaces the value. So only a few such reads run at a time, and each also
 //! serves the calls that arrived before it started. That is linearizable: it runs within their duration.
 
-use super::{Gateway, GatewayOutput, Task};
+use super::{Gateway, GatewayOutput, KnownValues, Task};
 use crate::{Time, service::Answer};
 use alloc::{collections::BTreeSet, vec::Vec};
 use bytes::Bytes;
@@ -27,18 +27,21 @@ pub(super) struct Readers {
     /// Oldest first.
     running: Vec<RunningRead>,
     waiting: BTreeSet<u64>,
+    /// From the latest round of any of them.
+    pub(super) known_values: KnownValues,
 }
 
 impl Gateway {
     /// Holds a read back if another one will serve it or is too recent, and returns whether it did.
     pub(super) fn hold_if_shared(&mut self, now: Time, call_number: u64) -> bool {
-        let Some(call) = self.pending_calls.get(&call_number) else {
+        let Some(call) = self.pending_calls.get_mut(&call_number) else {
             return false;
         };
-        let Task::Read(read) = &call.task else {
+        let Task::Read(read) = &mut call.task else {
             return false;
         };
-        let Readers { running, waiting } = self.readers.entry(read.body.clone()).or_default();
+        let Readers { running, waiting, known_values } =
+            self.readers.entry(read.body.clone()).or_default();
         if running.iter().any(|read| read.call_number == call_number) {
             return false;
         }
@@ -53,6 +56,7 @@ impl Gateway {
         };
         if starts_at <= now {
             waiting.remove(&call_number);
+            read.known_values = known_values.clone();
             let last_served_number = self.last_id;
             running.push(RunningRead { call_number, started_at: now, last_served_number });
             return false;
@@ -74,7 +78,7 @@ impl Gateway {
     ) {
         let mut served_numbers = Vec::new();
         if let Some(Task::Read(read)) = self.pending_calls.get(&call_number).map(|call| &call.task)
-            && let Some(Readers { running, waiting }) = self.readers.get(&read.body)
+            && let Some(Readers { running, waiting, .. }) = self.readers.get(&read.body)
             && let Some(read) = running.iter().find(|read| read.call_number == call_number)
         {
             self.read_latency = now.since(read.started_at);
@@ -87,7 +91,7 @@ impl Gateway {
 
     /// Forgets a read that has ended, and wakes the one that has waited longest.
     pub(super) fn remove_reader(&mut self, body: &Bytes, call_number: u64) {
-        let Some(Readers { running, waiting }) = self.readers.get_mut(body) else {
+        let Some(Readers { running, waiting, .. }) = self.readers.get_mut(body) else {
             return;
         };
         running.retain(|read| read.call_number != call_number);

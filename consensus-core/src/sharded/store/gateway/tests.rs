@@ -1,4 +1,5 @@
 use super::*;
+use alloc::vec;
 
 const SHARD_COUNT: u16 = 2;
 
@@ -102,6 +103,72 @@ fn large_write_call(client: ClientId) -> Call {
 }
 
 const TRANSACTION: Transaction = Transaction { coordinator: NodeId(1), boot: Boot(1), sequence: 1 };
+
+/// Starts a read, and completes its first round with a large value in each shard. Returns that item.
+fn read_large_values(gateway: &mut Gateway, out: &mut GatewayOutput<'_>) -> Item {
+    let item = Item { version: Some(TRANSACTION), value: Some(vec![7; 50_000].into()) };
+    gateway.call(Time::ZERO, read_call(), out);
+    for (id, _) in shard_requests(out.requests) {
+        let reply = Reply::Found { items: vec![item.clone()], locked: false };
+        gateway.on_reply(Time::ZERO, id, Some(encode(&reply)), out);
+    }
+    item
+}
+
+#[test]
+fn a_known_value_is_restored_and_a_deletion_is_not_taken_for_it() {
+    let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
+    let (mut requests, mut responses) = (Vec::new(), Vec::new());
+    let mut out = GatewayOutput { requests: &mut requests, responses: &mut responses };
+    let known_item = read_large_values(&mut gateway, &mut out);
+    let omitted_item = Item { version: Some(TRANSACTION), value: None };
+    let deleted_item =
+        Item { version: Some(Transaction { sequence: 2, ..TRANSACTION }), value: None };
+    // The deletion makes the second round differ from the first.
+    for round in [2, 3] {
+        let now = if round == 2 { Time::ZERO } else { gateway.next_deadline().expect("a retry") };
+        gateway.wake(now, &mut out);
+        let sent_requests = shard_requests(out.requests);
+        assert!(
+            matches!(&sent_requests[0].1, ShardRequest::ReadChanged { versions, .. } if *versions == [Some(TRANSACTION)])
+        );
+        for ((id, _), item) in sent_requests.into_iter().zip([&omitted_item, &deleted_item]) {
+            let reply = Reply::FoundInGeneration {
+                items: vec![item.clone()],
+                locked: false,
+                generation: (Boot(1), 0),
+            };
+            gateway.on_reply(now, id, Some(encode(&reply)), &mut out);
+        }
+    }
+    let values = Outcome::Values { items: vec![known_item, deleted_item] };
+    assert_eq!(responses, [(CallId(1), Answer::Done(encode(&values)))]);
+}
+
+#[test]
+fn a_host_that_ignores_known_versions_is_asked_for_whole_values() {
+    let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
+    let (mut requests, mut responses) = (Vec::new(), Vec::new());
+    let mut out = GatewayOutput { requests: &mut requests, responses: &mut responses };
+    let item = read_large_values(&mut gateway, &mut out);
+    out.requests.clear();
+    let reply = encode(&Reply::Found { items: vec![item], locked: false });
+    for _ in 0..SHARD_COUNT {
+        let now = answer_probes(&mut gateway, &Reply::working(Vec::new()), &mut out);
+        for (id, request) in shard_requests(out.requests) {
+            if matches!(request, ShardRequest::Read { .. }) {
+                gateway.on_reply(now, id, Some(reply.clone()), &mut out);
+            }
+        }
+    }
+    assert!(matches!(out.responses[..], [(_, Answer::Done(_))]));
+    // Later reads do not wait for a probe again.
+    read_large_values(&mut gateway, &mut out);
+    assert!(matches!(
+        shard_requests(out.requests)[..],
+        [(_, ShardRequest::Read { .. }), (_, ShardRequest::Read { .. })]
+    ));
+}
 
 /// Lets the next timeout pass, and answers each probe with `reply`.
 fn answer_probes(gateway: &mut Gateway, reply: &Reply, out: &mut GatewayOutput<'_>) -> Time {

@@ -180,6 +180,36 @@ fn a_shard_rejects_keys_of_other_shards() {
 }
 
 #[test]
+fn a_reply_omits_only_the_value_of_the_given_version() {
+    let (mut hosted_shard, mut requests) = (recovered_shard(), Vec::new());
+    let transaction = Transaction { coordinator: NodeId(1), boot: Boot(1), sequence: 1 };
+    let steps = alloc::vec![Step::Put { key: "key".into(), value: "value".into() }];
+    let work = Work { age: 0, call: None, steps: steps.into(), rejection: None }.encode();
+    hosted_shard.on_event(Event::Prepare { transaction, work }, &mut requests);
+    let Some(Request::Node {
+        request: atomic_commit::Request::Vote { vote: Vote::Yes { redo }, .. },
+        ..
+    }) = requests.pop()
+    else {
+        panic!("no yes vote");
+    };
+    hosted_shard.on_event(Event::Commit { transaction, redo }, &mut requests);
+    // The last key has no version in the request.
+    let versions =
+        alloc::vec![Some(transaction), Some(Transaction { sequence: 2, ..transaction }), None];
+    let read = PendingRead {
+        requester: Requester { machine: NodeId(1), id: 1 },
+        keys: alloc::vec!["key".into(); 4],
+        kind: ReadKind::CurrentWithGeneration(versions),
+    };
+    let Reply::FoundInGeneration { items, .. } = hosted_shard.read_reply(&read) else {
+        panic!("no values");
+    };
+    assert!(items.iter().all(|item| item.version == Some(transaction)));
+    assert!(items.iter().map(|item| item.value.is_some()).eq([false, true, true, true]));
+}
+
+#[test]
 fn without_headroom_a_checkpoint_waits_for_the_driver() {
     let limits = Limits { checkpoint_every: 1, ..Limits::default() };
     for lacks_headroom in [false, true] {
