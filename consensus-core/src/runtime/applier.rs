@@ -226,8 +226,9 @@ impl<A: Algorithm> ServiceRunner<A> {
             self.drop_abandoned_calls();
         }
         let round_trip = Duration::from_nanos(self.counters.round_trip_ns.get());
+        let write_time = Duration::from_nanos(self.counters.write_time_ns.get());
         for queue in &mut self.admission {
-            queue.on_batch_started(round_trip);
+            queue.on_batch_started(round_trip, write_time);
         }
         if self.held_count() > 0 {
             self.handle_held_calls(now);

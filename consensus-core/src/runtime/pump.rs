@@ -560,6 +560,8 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         drop(deferred_reports);
         if let Some((synced_at, written_at)) = last_sync {
             self.timeout_scaler.on_synced(synced_at, written_at);
+            let mean = Duration::from_nanos(self.counters.write_time_ns.get());
+            self.counters.write_time_ns.set_duration((3 * mean + synced_at.since(written_at)) / 4);
         }
         self.protocol.handle(now, Input::Durable(durable_lsn), &mut self.effects);
     }

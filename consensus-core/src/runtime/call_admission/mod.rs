@@ -17,8 +17,9 @@
 //!
 //! 1. The window measures the rate, and admits the 500 calls that fit their timeout. Others are rejected.
 //! 2. That shows an overload. The window *drains*: it cuts its limit for a round, and the latency falls.
-//!    Had the latency stayed, the path would have become slower, and the limit would be restored.
-//! 3. The window grows while the latency is below what it allows: about 100 ms here, or 50 open calls.
+//!    Had the latency stayed, the path would have become slower, and the whole limit would be restored.
+//! 3. The window returns to the load that the links hold without a queue, and grows while the latency
+//!    is below what it allows: about 100 ms here, or 50 open calls.
 //! 4. The other 1,950 calls wait. About 400 of them get their turn in time, and the rest are rejected
 //!    after 0.8 s, without having been executed. The links stay full of writes that succeed.
 //!

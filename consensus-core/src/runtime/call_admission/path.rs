@@ -65,8 +65,9 @@ pub(super) struct Round {
 
 #[derive(Debug, Default)]
 pub(super) struct Path {
-    /// The longest round trip to a peer.
+    /// The time of one step of a protocol: the longest round trip to a peer, and a write to disk.
     pub(super) round_trip: Duration,
+    pub(super) write_time: Duration,
     /// The work completed per second in the best recent round. A round with a stall, or after a cut,
     /// shows less than the path can carry.
     pub(super) rate: Work,
@@ -126,8 +127,13 @@ impl Path {
         (self.timeout / 3).max(fast_latency).max(ROUND_MIN)
     }
 
+    /// The latency that links and disks can explain: a transaction takes up to about eight steps.
+    pub(super) fn transit_max(&self) -> Duration {
+        8 * self.round_trip
+    }
+
     /// Whether a base of the current latency is more than the path seemed to need, but within the timeout.
-    /// No round trip shows a slow disk, and cuts would only lower the rate.
+    /// No round trip shows the slow disk of a peer, or the writes that reads wait for.
     pub(super) fn has_slowed(&self) -> bool {
         !self.has_conflicts && (self.allowed_max(false)..self.timeout).contains(&self.latency)
     }
@@ -138,15 +144,12 @@ impl Path {
         if is_shared {
             return self.latency_max();
         }
-        // The lowest latency may be that of the simplest call, while a transaction takes up to about
-        // eight round trips. As in `latency_max`, a quarter is added for noise.
-        let latency_max = self.latency_max().max((self.latency * 5 / 4).min(8 * self.round_trip));
+        // The lowest latency may be that of the simplest call. As in `latency_max`, a quarter is added for noise.
+        let latency_max = self.latency_max().max((self.latency * 5 / 4).min(self.transit_max()));
         // The work of aborted calls outlasts a drain and inflates the base, so each queue would justify a
-        // longer one. A lost packet at most doubles the latency.
-        if self.has_conflicts {
-            latency_max.min(2 * self.lowest_latency.get())
-        } else {
-            latency_max
-        }
+        // longer one. The lowest latency may be half the usual one, and a lost packet adds a round trip.
+        let lowest = self.lowest_latency.get();
+        let conflicts_max = 2 * lowest + self.round_trip.min(lowest / 2);
+        if self.has_conflicts { latency_max.min(conflicts_max) } else { latency_max }
     }
 }

@@ -84,10 +84,14 @@ impl CallQueue {
         !self.window.is_empty()
     }
 
-    /// Begins a batch of new calls. `round_trip` is the longest to a peer.
+    /// Begins a batch of new calls. `round_trip` is the longest to a peer, and `write_time` that of the disk.
     #[inline]
-    pub(in crate::runtime) fn on_batch_started(&mut self, round_trip: Duration) {
-        self.window.fit_path(round_trip);
+    pub(in crate::runtime) fn on_batch_started(
+        &mut self,
+        round_trip: Duration,
+        write_time: Duration,
+    ) {
+        self.window.fit_path(round_trip, write_time);
     }
 
     /// Judges a new call. One that finds room is admitted however late it is, so a wrong

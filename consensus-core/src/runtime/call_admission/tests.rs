@@ -179,7 +179,7 @@ fn simulate(
             if has_completions {
                 admission.on_batch_ended(now, (locks_met / key_count) as u64);
             }
-            admission.on_batch_started(round_trip);
+            admission.on_batch_started(round_trip, Duration::ZERO);
             rejected_ids.extend(admission.expire(now));
             while let Some(queued_call) = admission.next_call(now) {
                 let id = queued_call.call.id;
@@ -351,7 +351,7 @@ fn aborts_do_not_open_the_window_to_more_locks() {
 fn a_window_that_completes_at_once_is_refilled_in_parts() {
     let mut admission = CallQueue::new(Arc::default());
     let round_trip = 400 * MS;
-    admission.on_batch_started(round_trip);
+    admission.on_batch_started(round_trip, Duration::ZERO);
     admission.on_admitted(Time::ZERO, CallId(0), 0, Time::ZERO + SECOND);
     let mut now = Time::ZERO + round_trip;
     admission.on_ended(now, CallId(0), true);
@@ -397,7 +397,7 @@ fn only_a_queue_that_is_far_too_long_serves_its_newest_call() {
 fn many_sources_get_longer_turns_in_a_wide_window() {
     for (open_count, expected_ids) in [(1, [0, 10, 20, 30, 40, 50]), (96, [0, 1, 2, 10, 11, 12])] {
         let mut admission = CallQueue::new(Arc::default());
-        admission.on_batch_started(400 * MS);
+        admission.on_batch_started(400 * MS, Duration::ZERO);
         (0..open_count).for_each(|id| {
             admission.on_admitted(Time::ZERO, CallId(100 + id), 0, Time::ZERO + SECOND)
         });

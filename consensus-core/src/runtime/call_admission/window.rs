@@ -52,7 +52,7 @@ enum Phase {
     /// The limit grows until the latency is too high.
     Probing,
     /// The limit was cut, and the effect on the latency is not known yet.
-    Draining { started_at: Time, previous_limit: Work },
+    Draining { started_at: Time, peak: Work },
 }
 
 #[derive(Debug, Default)]
@@ -68,8 +68,6 @@ pub(super) struct Window {
     is_overloaded: bool,
     /// The time since the last sign of overload. `None` once overload is confirmed, or demand exceeds [`LIMIT_MIN`].
     calm_time: Option<Duration>,
-    /// The highest rate since the last lenient round. `None` once a longer queue is known not to help.
-    best_rate: Option<Work>,
     /// Whether the latency has ever been too high.
     has_been_late: bool,
     /// Whether the latency has risen under load since the window was last idle.
@@ -134,6 +132,9 @@ impl Window {
         let mut minimum = LIMIT_MIN * (1.0 / self.sharer_count() as f64);
         if self.has_been_late {
             minimum.calls = minimum.calls.min(self.path.work_for(self.path.timeout / 6).calls);
+            // A disk syncs many small calls as fast as one.
+            let disk_time = (8 * self.path.write_time).min(self.path.timeout);
+            minimum.calls = minimum.calls.max(self.path.work_for(disk_time).calls);
         }
         minimum
     }
@@ -259,8 +260,8 @@ impl Window {
 
     /// Raises the limit of a window that has measured nothing, such as that of a new leader. A long
     /// path holds more calls without a queue, and a window takes longer to grow on it.
-    pub(super) fn fit_path(&mut self, round_trip: Duration) {
-        self.path.round_trip = round_trip;
+    pub(super) fn fit_path(&mut self, round_trip: Duration, write_time: Duration) {
+        (self.path.round_trip, self.path.write_time) = (round_trip + write_time, write_time);
         if self.path.rate.calls == 0.0 && round_trip >= LATENCY_ALLOWED_MIN {
             let factor = (round_trip.as_nanos() / LATENCY_ALLOWED_MIN.as_nanos()) as f64;
             self.limit = self.limit.max(LIMIT_MIN * (factor / self.sharer_count() as f64));
@@ -286,8 +287,6 @@ impl Window {
         (self.round.started_at, self.round.initial, self.round.peak) = (now, self.open, self.open);
         let rate = self.rate_of(&round, now);
         self.path.end_round(&round, rate, conflicts);
-        self.best_rate =
-            if self.is_lenient() { Some(rate) } else { self.best_rate.map(|best| best.max(rate)) };
         // The calls from before a drain say nothing about its effect.
         if round.slow.count == 0 && round.drained.count > 0 {
             return;
@@ -316,7 +315,9 @@ impl Window {
         } else if latency > allowed_latency && !self.is_lenient() {
             self.has_been_late = true;
             if self.exceeds_minimum(round.peak) {
-                self.begin_drain(now, round.peak);
+                // Less than the base, so that the next round shows it.
+                self.limit = self.limit.min(self.path.work_for(allowed_latency / 2));
+                self.phase = Phase::Draining { started_at: now, peak: round.peak };
             }
         }
     }
@@ -342,16 +343,6 @@ impl Window {
         // Callers in a closed loop keep a short queue full, so a false alarm must end by itself.
         let may_recur = is_still_full && self.calm_time.is_none_or(|time| time < self.path.timeout);
         self.phase = if has_reason || may_recur { Phase::Probing } else { Phase::Lenient };
-        // Calls that share work complete faster the more of them are open, so cuts can sustain an overload
-        // that a few late calls began. Retries inflate the demand, and aborts the rate.
-        let (timeout, is_futile) = (self.path.timeout, will_be_late || self.path.has_conflicts);
-        self.best_rate
-            .take_if(|best| is_futile || demand > 1.5 * best.calls * timeout.as_secs_f64());
-        let lost_rate = self.best_rate.filter(|best| self.path.rate.calls < best.calls / 2.0);
-        if let Some(rate) = lost_rate.filter(|_| is_still_full && self.sharer_count() == 1) {
-            (self.path.rate, self.path.capacity) = (rate, rate);
-            (self.phase, self.is_overloaded) = (Phase::Lenient, false);
-        }
     }
 
     fn is_round_over(&self, now: Time, is_idle: bool) -> bool {
@@ -381,46 +372,34 @@ impl Window {
         }
         self.path.lowest_latency.add(now, latency);
         self.has_seen_queue |= latency > self.path.lowest_latency.get() * 5 / 4;
-        let was_too_slow = latency > self.allowed_latency;
+        let (was_too_slow, is_shared) = (latency > self.allowed_latency, self.sharer_count() > 1);
         if matches!(self.phase, Phase::Draining { .. }) || !self.exceeds_minimum(round.peak) {
             // This is the base. A lost packet delays the calls behind it by a round trip, which is no queue.
             self.allowed_latency = latency * 3 / 2 + allowance / 2 + self.path.round_trip;
-            // The few calls that are always admitted may form a queue, but then the cut would have lowered the latency.
-            // The queue of another group cannot be ruled out.
-            let few_calls = 2.0 * self.calls_min();
-            let is_base = match self.phase {
-                _ if self.limit.calls > few_calls => latency < self.path.timeout * 2 / 3,
-                Phase::Draining { previous_limit, .. } if previous_limit.calls > few_calls => {
-                    latency > previous_latency * 3 / 4
-                }
-                _ => false,
-            };
-            if self.has_been_late && is_base && self.sharer_count() == 1 && self.path.has_slowed() {
+            // Near the timeout, only the smallest window proves that. The queue of another group cannot be ruled out.
+            let is_smallest = self.limit.calls <= 2.0 * self.calls_min();
+            let is_proven =
+                if is_smallest { round.was_full } else { latency < self.path.timeout * 2 / 3 };
+            if self.has_been_late && is_proven && !is_shared && self.path.has_slowed() {
                 (self.path.lowest_latency, self.has_seen_queue) = (Default::default(), false);
                 self.path.lowest_latency.add(now, latency);
             }
         }
-        let allowed_max = self.path.allowed_max(self.sharer_count() > 1);
-        self.allowed_latency = self.allowed_latency.min(allowed_max).max(allowance);
-        if let Phase::Draining { previous_limit, .. } = self.phase
-            && was_too_slow
+        self.allowed_latency =
+            self.allowed_latency.min(self.path.allowed_max(is_shared)).max(allowance);
+        if let Phase::Draining { peak, .. } = self.phase
             && latency <= self.allowed_latency
         {
-            // The path is slow, not full. But the earlier limit may have been far too high for it.
+            // If the drain has not helped, the path is slow and not full. Otherwise Little's law gives the part
+            // of the load that formed no queue. Growing back in steps would leave a long link idle for many rounds.
+            let transit_share =
+                latency.min(self.path.transit_max()).div_duration_f64(previous_latency);
+            let share = if was_too_slow { 1.0 } else { transit_share.min(1.0) };
+            // That load may have been far too high, and its queue still growing.
             let limit_max =
                 self.path.work_for((2 * self.allowed_latency).min(self.path.timeout * 3 / 4));
-            self.limit = self.limit.max(previous_limit.min(limit_max));
+            self.limit = self.limit.max((peak * share).min(limit_max));
         }
-    }
-
-    /// Cuts the limit so far that the next round shows the base.
-    fn begin_drain(&mut self, now: Time, peak: Work) {
-        let (path, allowed_latency) = (&self.path, self.allowed_latency);
-        self.phase = Phase::Draining { started_at: now, previous_limit: self.limit.max(peak) };
-        let without_loss = allowed_latency - path.round_trip.min(allowed_latency / 2);
-        // Less than the base empties the queue. Far less would leave a long link idle.
-        let base = path.lowest_latency.get().min(allowed_latency).min(3 * path.round_trip);
-        self.limit = self.limit.min(path.work_for((without_loss / 2).max(base * 3 / 4)));
     }
 
     /// When the open calls count as stuck. They may all wait for one shard or lock that other calls

@@ -5,13 +5,13 @@
 
 use crate::{
     overload::{LeaderChanges, Setup, install, seeds},
-    slow_links::{SECOND, create_dir},
+    slow_links::{NODES, SECOND, create_dir},
     support::workload::Workload,
 };
 use bytes::Bytes;
 use consensus_core::{
     GroupId,
-    fault::{Fault, Rate},
+    fault::{Fault, Rate, Target},
     runtime::Runnable,
     sharded,
 };
@@ -68,6 +68,11 @@ impl Conditions {
             bytes_per_second: draw_scale(world, 500_000.0, 2_500_000.0) as u64,
             call_time: if is_one_in(world, 3) { call_time } else { Duration::ZERO },
         }
+    }
+
+    const fn steady(delay: Duration, bytes_per_second: u64) -> Self {
+        let (jitter, call_time) = (Duration::ZERO, Duration::ZERO);
+        Self { delay, jitter, later_delay: delay, has_loss: false, bytes_per_second, call_time }
     }
 
     fn set_links(&self, world: &World, delay: Duration) {
@@ -375,7 +380,8 @@ fn a_burst_leaves_no_trace<A: Runnable>(
 
 /// Seeds that have found a bug: readers of a key beside its writers; a large value in that key; reads beside
 /// an import; small writes beside large ones, and the reverse; a queue that takes half the timeout, and one that takes
-/// 80 % of it; late responses that fill a connection; and a connection that takes jitter for loss.
+/// 80 % of it; late responses that fill a connection; a connection that takes jitter for loss;
+/// reads behind the writes of a slow application; and copies of a large value that delay its replacement.
 /// Transactions also get a light load, which they serve without admission.
 const HOT_READERS_SEED: u64 = 9;
 const LARGE_HOT_VALUE_SEED: u64 = 70_185;
@@ -389,6 +395,8 @@ const LONG_QUEUE_SEED: u64 = 70_124;
 const NEARLY_LATE_SEED: u64 = 170_116;
 const LATE_RESPONSES_SEED: u64 = 150_074;
 const JITTER_SEED: u64 = 150_075;
+const WAITING_READS_SEED: u64 = 250_042;
+const COPIED_VALUE_SEED: u64 = 290_082;
 const LIGHT_LOAD_SEED: u64 = 6;
 
 macro_rules! mixed_load_tests {
@@ -407,20 +415,83 @@ macro_rules! mixed_load_tests {
             fn a_burst_leaves_no_trace() {
                 super::a_burst_leaves_no_trace::<$algorithm>($options, $has_groups, &$burst_seeds);
             }
+
+            #[test]
+            #[ignore = "long tier: too slow without optimization"]
+            fn a_slow_disk_is_no_overload() {
+                super::a_slow_disk_is_no_overload::<$algorithm>($options, $has_groups);
+            }
         }
     )+};
 }
 
 mixed_load_tests! {
     in_paxos: Paxos, |_| Default::default(), false, [IMPORT_SEED, PAXOS_IMPORT_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, QUEUED_WRITERS_SEED];
-    in_multipaxos: MultiPaxos, |_| Default::default(), false, [IMPORT_SEED, LONG_QUEUE_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, LATE_RESPONSES_SEED];
+    in_multipaxos: MultiPaxos, |_| Default::default(), false, [IMPORT_SEED, LONG_QUEUE_SEED, WAITING_READS_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, LATE_RESPONSES_SEED];
     in_raft: Raft, |_| Default::default(), false, [IMPORT_SEED, SMALL_WRITES_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, JITTER_SEED];
     in_twophase: TwoPhase, |_| Default::default(), false, [LIGHT_LOAD_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
     // Classic mode assumes bounded delays, which a full link does not have.
     in_threephase: ThreePhase, |_| threephase::Options { mode: threephase::Mode::Quorum, ..Default::default() }, false, [LIGHT_LOAD_SEED, NEARLY_LATE_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
     in_a_replicated_coordinator: OverRaft, |_| Default::default(), false, [LIGHT_LOAD_SEED, LARGE_WRITES_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
-    in_shards: OverShards, |shards| sharded::Options { shards, ..Default::default() }, false, [LIGHT_LOAD_SEED, SHARDS_IMPORT_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
+    in_shards: OverShards, |shards| sharded::Options { shards, ..Default::default() }, false, [LIGHT_LOAD_SEED, SHARDS_IMPORT_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, COPIED_VALUE_SEED];
     in_groups: Raft, |_| Default::default(), true, [IMPORT_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
+}
+
+/// The disks slow down until a write takes 40 to 70 % of the timeout. Fewer open calls would be no faster.
+fn a_slow_disk_is_no_overload<A: Runnable>(options: fn(u16) -> A::Options, has_groups: bool) {
+    let run = |seed, has_admission| {
+        Simulation::new(seed).check(async move |world| {
+            let conditions = Conditions::steady(MILLISECOND, 10_000_000);
+            let cluster =
+                Cluster::start::<A>(&world, options, has_groups, &conditions, has_admission).await;
+            let mut class = Class {
+                is_read: false,
+                value_bytes: 16,
+                timeout: 10 * SECOND,
+                has_hot_key: false,
+                caller_count: draw_scale(&world, 10.0, 300.0) as u32,
+                period: 20 * MILLISECOND,
+                is_periodic: false,
+                has_own_connection: false,
+            };
+            let sessions = cluster.connect(&class).await;
+            let (disk_time, latency_share) =
+                (MILLISECOND * world.random(30..=100) as u32, draw_scale(&world, 0.4, 0.7));
+            let set_disks = |time| {
+                conditions.set_links(&world, conditions.delay);
+                for id in NODES {
+                    world.inject(&Fault::Slowdisk(Target::Node(id), time));
+                }
+            };
+            // The timeout is derived from a patient run on the slow disks.
+            set_disks(disk_time);
+            let period = Instant::now()..Instant::now() + 2 * SECOND;
+            let calls =
+                cluster.call((0, class), sessions, period.clone()).join_all().await.concat();
+            class.timeout = Tally::of(&calls, &(period.start + SECOND..period.end))
+                .mean_latency
+                .div_f64(latency_share);
+            set_disks(disk_time / 3);
+            let sessions = cluster.connect(&class).await;
+            let start = Instant::now();
+            let measured = start + 2 * SECOND..start + 7 * SECOND;
+            let callers = cluster.call((1, class), sessions, start..measured.end);
+            sleep(SECOND).await;
+            set_disks(disk_time);
+            (class, Tally::of(&callers.join_all().await.concat(), &measured))
+        })
+    };
+    let (mut compared_count, mut failure_count) = (0, 0);
+    for seed in seeds("MIXED_SEEDS", &[0, 1, 2]) {
+        let ((_, control), (class, tally)) = (run(seed, false), run(seed, true));
+        println!("seed {seed}: {tally:?}, without: {control:?}; {class:?}");
+        if 10 * control.failed <= control.served {
+            compared_count += 1;
+            failure_count += u32::from(5 * tally.served < 4 * control.served);
+        }
+    }
+    assert_eq!(failure_count, 0);
+    assert!(compared_count > 0, "the cluster serves none of these loads");
 }
 
 /// Concurrent reads of a key share one reply of its shard, so a short queue has a lower rate than a long one.
@@ -429,15 +500,7 @@ mixed_load_tests! {
 fn reads_that_share_their_work_keep_their_rate() {
     let read_count = |seed, has_admission| {
         Simulation::new(seed).check(async move |world| {
-            let delay = 10 * MILLISECOND;
-            let conditions = Conditions {
-                delay,
-                jitter: Duration::ZERO,
-                later_delay: delay,
-                has_loss: false,
-                bytes_per_second: 250_000,
-                call_time: Duration::ZERO,
-            };
+            let conditions = Conditions::steady(10 * MILLISECOND, 250_000);
             let options = |_| sharded::Options { shards: 6, ..Default::default() };
             let cluster =
                 Cluster::start::<OverShards>(&world, options, false, &conditions, has_admission)

@@ -297,7 +297,8 @@ async fn overload(
 /// directions of a long, thin link; sessions that open fast beside a slow application; calls that reach
 /// the node with most of their timeout spent; a follower that falls behind on a shared uplink; aborts
 /// that pass for capacity, that undo a cut, and that pass for a fast path; a link that fills within
-/// one timeout, at once or in many small losses; a client that sends only calls that are about to expire.
+/// one timeout, at once or in many small losses; a client that sends only calls that are about to expire;
+/// drains that leave a long link idle.
 const THIN_CLIENT_LINK_SEED: u64 = 11;
 const SHARED_QUEUE_SEED: u64 = 4;
 const DROPPING_LINK_SEED: u64 = 12;
@@ -311,6 +312,7 @@ const UNDONE_CUT_SEED: u64 = 210_087;
 const OVERTAKING_ABORTS_SEED: u64 = 230_198;
 const FLOODED_LINK_SEEDS: [u64; 2] = [230_037, 170_317];
 const STALE_CLIENT_QUEUE_SEED: u64 = 210_157;
+const IDLE_LONG_LINK_SEEDS: [u64; 3] = [270_002, 290_145, 290_018];
 /// This seed, and every eighth after it, has an application that takes 10 to 100 ms per call.
 const SLOW_APPLICATION_SEED: u64 = 5;
 
@@ -352,7 +354,7 @@ fn survives_with_defaults<A: Runnable>(fixed_seeds: &[u64]) {
 #[test]
 #[ignore = "long tier: too slow without optimization"]
 fn paxos_survives_overload() {
-    survives_with_defaults::<Paxos>(&[]);
+    survives_with_defaults::<Paxos>(&[IDLE_LONG_LINK_SEEDS[0]]);
 }
 
 #[test]
@@ -397,7 +399,7 @@ fn threephase_survives_overload() {
 #[test]
 #[ignore = "long tier: too slow without optimization"]
 fn a_replicated_coordinator_survives_overload() {
-    survives_with_defaults::<OverRaft>(&[]);
+    survives_with_defaults::<OverRaft>(&[IDLE_LONG_LINK_SEEDS[1]]);
 }
 
 #[test]
@@ -406,7 +408,7 @@ fn shards_survive_overload() {
     survives_overload::<OverShards>(
         |shards| sharded::Options { shards, ..Default::default() },
         false,
-        &[THIN_CLIENT_LINK_SEED],
+        &[THIN_CLIENT_LINK_SEED, IDLE_LONG_LINK_SEEDS[2]],
     );
 }
 
