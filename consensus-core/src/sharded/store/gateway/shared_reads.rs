@@ -9,6 +9,7 @@ use super::{Gateway, GatewayOutput, KnownValues, Task};
 use crate::{Time, service::Answer};
 use alloc::{collections::BTreeSet, vec::Vec};
 use bytes::Bytes;
+use core::time::Duration;
 
 /// The starts are spread evenly, so a call waits for at most this fraction of a read's latency.
 const RUNNING_READS_MAX: u32 = 4;
@@ -27,6 +28,8 @@ pub(super) struct Readers {
     /// Oldest first.
     running: Vec<RunningRead>,
     waiting: BTreeSet<u64>,
+    /// How long the latest of them ran. Other keys may be much nearer.
+    latency: Option<Duration>,
     /// From the latest round of any of them.
     pub(super) known_values: KnownValues,
 }
@@ -40,17 +43,16 @@ impl Gateway {
         let Task::Read(read) = &mut call.task else {
             return false;
         };
-        let Readers { running, waiting, known_values } =
+        let Readers { running, waiting, latency, known_values } =
             self.readers.entry(read.body.clone()).or_default();
         if running.iter().any(|read| read.call_number == call_number) {
             return false;
         }
         let has_room = running.len() < RUNNING_READS_MAX as usize;
-        let newest_number = waiting.last().map_or(call_number, |number| call_number.max(*number));
         let starts_at = match running.last() {
             None => now,
-            Some(latest) if has_room && latest.last_served_number < newest_number => {
-                latest.started_at + self.read_latency / RUNNING_READS_MAX
+            Some(latest) if has_room && latest.last_served_number < call_number => {
+                latest.started_at + latency.unwrap_or(self.read_latency) / RUNNING_READS_MAX
             }
             Some(_) => call.started_at + self.limits.timeout,
         };
@@ -78,10 +80,11 @@ impl Gateway {
     ) {
         let mut served_numbers = Vec::new();
         if let Some(Task::Read(read)) = self.pending_calls.get(&call_number).map(|call| &call.task)
-            && let Some(Readers { running, waiting, .. }) = self.readers.get(&read.body)
+            && let Some(Readers { running, waiting, latency, .. }) =
+                self.readers.get_mut(&read.body)
             && let Some(read) = running.iter().find(|read| read.call_number == call_number)
         {
-            self.read_latency = now.since(read.started_at);
+            self.read_latency = *latency.insert(now.since(read.started_at));
             served_numbers.extend(waiting.range(..=read.last_served_number));
         }
         for call_number in served_numbers.into_iter().chain([call_number]) {
@@ -89,14 +92,16 @@ impl Gateway {
         }
     }
 
-    /// Forgets a read that has ended, and wakes the one that has waited longest.
+    /// Forgets a read that has ended, and wakes the oldest call that no running read serves.
+    /// An older one would give up the result that it is about to get.
     pub(super) fn remove_reader(&mut self, body: &Bytes, call_number: u64) {
         let Some(Readers { running, waiting, .. }) = self.readers.get_mut(body) else {
             return;
         };
         running.retain(|read| read.call_number != call_number);
         waiting.remove(&call_number);
-        match waiting.first() {
+        let first_unserved = running.last().map_or(0, |latest| latest.last_served_number + 1);
+        match waiting.range(first_unserved..).next() {
             Some(&oldest_number) => self.schedule(oldest_number, Time::ZERO),
             None if running.is_empty() => drop(self.readers.remove(body)),
             None => {}

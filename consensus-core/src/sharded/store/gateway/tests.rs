@@ -443,3 +443,36 @@ fn readers_of_one_key_share_few_requests_and_get_no_earlier_value() {
     (1..4).for_each(|id| gateway.abandon(CallId(id)));
     assert!(gateway.readers.is_empty() && gateway.next_deadline().is_none());
 }
+
+/// Each caller reads again at once, and a reply takes 200 ms.
+#[test]
+fn a_shared_read_waits_at_most_a_quarter_of_the_latency() {
+    let latency = Duration::from_millis(200);
+    let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
+    let (mut requests, mut responses) = (Vec::new(), Vec::new());
+    let mut out = GatewayOutput { requests: &mut requests, responses: &mut responses };
+    let (mut started_at, mut replies) = (BTreeMap::new(), BTreeSet::new());
+    let mut latency_max = Duration::ZERO;
+    for millis in 0..5_000 {
+        let now = Time::ZERO + Duration::from_millis(millis);
+        while let Some(&(_, id)) = replies.first().filter(|(at, _)| *at <= now) {
+            replies.pop_first();
+            let reply = Reply::Found { items: vec![Item::default()], locked: false };
+            gateway.on_reply(now, id, Some(encode(&reply)), &mut out);
+        }
+        let new_caller = (millis % 7 == 0 && millis < 350).then_some(CallId(millis));
+        let callers: Vec<_> = out.responses.drain(..).map(|(id, _)| id).chain(new_caller).collect();
+        for id in callers {
+            if let Some(at) = started_at.insert(id, now).filter(|_| millis > 1_000) {
+                latency_max = latency_max.max(now.since(at));
+            }
+            let body = encode(&Operation::Read { keys: vec!["key".into()] });
+            gateway.call(now, Call { id, body, ..read_call() }, &mut out);
+        }
+        gateway.wake(now, &mut out);
+        let is_read = |(_, request): &(_, _)| *request != ShardRequest::Read { keys: Vec::new() };
+        let reads = shard_requests(out.requests).into_iter().filter(is_read);
+        replies.extend(reads.map(|(id, _)| (now + latency, id)));
+    }
+    assert!((latency..=latency * 5 / 4).contains(&latency_max), "{latency_max:?}");
+}
