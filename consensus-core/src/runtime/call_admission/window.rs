@@ -373,7 +373,8 @@ impl Window {
         self.path.lowest_latency.add(now, latency);
         self.has_seen_queue |= latency > self.path.lowest_latency.get() * 5 / 4;
         let (was_too_slow, is_shared) = (latency > self.allowed_latency, self.sharer_count() > 1);
-        if matches!(self.phase, Phase::Draining { .. }) || !self.exceeds_minimum(round.peak) {
+        let is_draining = matches!(self.phase, Phase::Draining { .. });
+        if is_draining || !self.exceeds_minimum(round.peak) {
             // This is the base. A lost packet delays the calls behind it by a round trip, which is no queue.
             self.allowed_latency = latency * 3 / 2 + allowance / 2 + self.path.round_trip;
             // Near the timeout, only the smallest window proves that. The queue of another group cannot be ruled out.
@@ -381,7 +382,10 @@ impl Window {
             let is_proven =
                 if is_smallest { round.was_full } else { latency < self.path.timeout * 2 / 3 };
             if self.has_been_late && is_proven && !is_shared && self.path.has_slowed() {
-                (self.path.lowest_latency, self.has_seen_queue) = (Default::default(), false);
+                // Unless a drain has not helped, a few slow calls may be a queue, which must not double.
+                self.has_seen_queue &=
+                    is_smallest && !(is_draining && latency > previous_latency * 3 / 4);
+                self.path.lowest_latency = Default::default();
                 self.path.lowest_latency.add(now, latency);
             }
         }
