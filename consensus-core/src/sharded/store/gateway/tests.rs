@@ -444,7 +444,7 @@ fn readers_of_one_key_share_few_requests_and_get_no_earlier_value() {
     assert!(gateway.readers.is_empty() && gateway.next_deadline().is_none());
 }
 
-/// Each caller reads again at once, and a reply takes 200 ms.
+/// Each caller reads again after a pause of its own, and a reply takes 200 ms.
 #[test]
 fn a_shared_read_waits_at_most_a_quarter_of_the_latency() {
     let latency = Duration::from_millis(200);
@@ -452,6 +452,7 @@ fn a_shared_read_waits_at_most_a_quarter_of_the_latency() {
     let (mut requests, mut responses) = (Vec::new(), Vec::new());
     let mut out = GatewayOutput { requests: &mut requests, responses: &mut responses };
     let (mut started_at, mut replies) = (BTreeMap::new(), BTreeSet::new());
+    let mut next_calls: BTreeSet<_> = (0..50).map(|caller| (7 * caller, CallId(caller))).collect();
     let mut latency_max = Duration::ZERO;
     for millis in 0..5_000 {
         let now = Time::ZERO + Duration::from_millis(millis);
@@ -460,12 +461,15 @@ fn a_shared_read_waits_at_most_a_quarter_of_the_latency() {
             let reply = Reply::Found { items: vec![Item::default()], locked: false };
             gateway.on_reply(now, id, Some(encode(&reply)), &mut out);
         }
-        let new_caller = (millis % 7 == 0 && millis < 350).then_some(CallId(millis));
-        let callers: Vec<_> = out.responses.drain(..).map(|(id, _)| id).chain(new_caller).collect();
-        for id in callers {
-            if let Some(at) = started_at.insert(id, now).filter(|_| millis > 1_000) {
-                latency_max = latency_max.max(now.since(at));
+        for (id, _) in out.responses.drain(..) {
+            next_calls.insert((millis + 1 + id.0, id));
+            if millis > 1_000 {
+                latency_max = latency_max.max(now.since(started_at[&id]));
             }
+        }
+        while let Some(&(_, id)) = next_calls.first().filter(|(at, _)| *at <= millis) {
+            next_calls.pop_first();
+            started_at.insert(id, now);
             let body = encode(&Operation::Read { keys: vec!["key".into()] });
             gateway.call(now, Call { id, body, ..read_call() }, &mut out);
         }

@@ -179,13 +179,14 @@ fn a_shard_rejects_keys_of_other_shards() {
     }
 }
 
-#[test]
-fn a_reply_omits_only_the_value_of_the_given_version() {
-    let (mut hosted_shard, mut requests) = (recovered_shard(), Vec::new());
-    let transaction = Transaction { coordinator: NodeId(1), boot: Boot(1), sequence: 1 };
+fn commit_put(
+    hosted_shard: &mut HostedShard,
+    transaction: Transaction,
+    requests: &mut Vec<Request>,
+) {
     let steps = alloc::vec![Step::Put { key: "key".into(), value: "value".into() }];
     let work = Work { age: 0, call: None, steps: steps.into(), rejection: None }.encode();
-    hosted_shard.on_event(Event::Prepare { transaction, work }, &mut requests);
+    hosted_shard.on_event(Event::Prepare { transaction, work }, requests);
     let Some(Request::Node {
         request: atomic_commit::Request::Vote { vote: Vote::Yes { redo }, .. },
         ..
@@ -193,7 +194,14 @@ fn a_reply_omits_only_the_value_of_the_given_version() {
     else {
         panic!("no yes vote");
     };
-    hosted_shard.on_event(Event::Commit { transaction, redo }, &mut requests);
+    hosted_shard.on_event(Event::Commit { transaction, redo }, requests);
+}
+
+#[test]
+fn a_reply_omits_only_the_value_of_the_given_version() {
+    let (mut hosted_shard, mut requests) = (recovered_shard(), Vec::new());
+    let transaction = Transaction { coordinator: NodeId(1), boot: Boot(1), sequence: 1 };
+    commit_put(&mut hosted_shard, transaction, &mut requests);
     // The last key has no version in the request.
     let versions =
         alloc::vec![Some(transaction), Some(Transaction { sequence: 2, ..transaction }), None];
@@ -226,17 +234,7 @@ fn without_headroom_a_checkpoint_waits_for_the_driver() {
         };
         let mut requests = Vec::new();
         let transaction = Transaction { coordinator: NodeId(1), boot: Boot(1), sequence: 1 };
-        let steps = alloc::vec![Step::Put { key: "key".into(), value: "value".into() }];
-        let work = Work { age: 0, call: None, steps: steps.into(), rejection: None }.encode();
-        hosted_shard.on_event(Event::Prepare { transaction, work }, &mut requests);
-        let Some(Request::Node {
-            request: atomic_commit::Request::Vote { vote: Vote::Yes { redo }, .. },
-            ..
-        }) = requests.pop()
-        else {
-            panic!("no yes vote");
-        };
-        hosted_shard.on_event(Event::Commit { transaction, redo }, &mut requests);
+        commit_put(&mut hosted_shard, transaction, &mut requests);
         assert_eq!(take_checkpoint_count(&mut requests), usize::from(!lacks_headroom));
         assert_eq!(hosted_shard.checkpoint_effect().1 > 0, lacks_headroom);
         hosted_shard.checkpoint(Time::ZERO, &mut requests);
