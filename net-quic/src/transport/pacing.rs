@@ -10,12 +10,16 @@
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// The packets that may leave together.
-const BURST_PACKETS: u32 = 3;
 /// On a faster path, a queue holds quinn's bursts, and timers would be too coarse.
 const INTERVAL_MIN: Duration = Duration::from_millis(4);
 /// A longer delay may come from a paused peer.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
+
+/// How long before its turn a packet may leave, which makes up for late timers. A queue holds a time
+/// and not a number of packets: on a slow link, three jumbo packets overflow it.
+fn lead_max(interval: Duration) -> Duration {
+    (interval / 2).max(2 * INTERVAL_MIN)
+}
 
 #[derive(Clone, Debug)]
 pub(super) struct Pacer {
@@ -94,14 +98,14 @@ impl Pacer {
 
     fn schedule_wake(&self, now: Instant) {
         if let Some(interval) = self.interval.filter(|interval| self.credit(now, *interval) == 0) {
-            self.wake_at.send_replace(self.drains_at - interval * (BURST_PACKETS - 1));
+            self.wake_at.send_replace(self.drains_at - lead_max(interval));
         }
     }
 
     /// The packets that may be sent now.
     fn credit(&self, now: Instant, interval: Duration) -> u64 {
         let backlog = self.drains_at.saturating_duration_since(now);
-        (interval * BURST_PACKETS).saturating_sub(backlog).div_duration_f64(interval) as u64
+        (interval + lead_max(interval)).saturating_sub(backlog).div_duration_f64(interval) as u64
     }
 
     /// The part of `window` that quinn may use now.
@@ -123,25 +127,25 @@ mod tests {
 
     const PACKET_BYTES: u64 = 1_200;
     const WINDOW: u64 = 40 * PACKET_BYTES;
-    /// With [`WINDOW`], a packet takes 10 ms.
-    const LONG_ROUND_TRIP: Duration = Duration::from_millis(500);
+    /// With [`WINDOW`], a packet takes 4 ms.
+    const LONG_ROUND_TRIP: Duration = Duration::from_millis(200);
 
     #[test]
     fn a_slow_path_sends_a_short_burst_and_is_woken_for_the_next_packet() {
-        let start = Instant::now();
-        let mut pacer = Pacer::new(start, PACKET_BYTES);
-        let wake_at = pacer.subscribe();
-        pacer.has_overflowed = true;
-        pacer.set_pace(start, WINDOW, LONG_ROUND_TRIP);
-        assert_eq!(pacer.limit(WINDOW, || start), 3 * PACKET_BYTES + 1);
-        pacer.on_sent(start, 3 * PACKET_BYTES);
-        assert_eq!(pacer.limit(WINDOW, || start), 3 * PACKET_BYTES + 1);
-        assert_eq!(*wake_at.borrow(), start + Duration::from_millis(10));
-        assert_eq!(pacer.limit(WINDOW, || *wake_at.borrow()), 4 * PACKET_BYTES + 1);
-
-        // A faster pace leaves less credit for the same backlog.
-        pacer.set_pace(start, 2 * WINDOW, LONG_ROUND_TRIP);
-        assert_eq!(pacer.limit(WINDOW, || *wake_at.borrow()), 4 * PACKET_BYTES + 1);
+        // A packet takes 4, 8 and 40 ms.
+        for (factor, burst_packets, wait_ms) in [(1, 3, 4), (2, 2, 8), (10, 1, 20)] {
+            let start = Instant::now();
+            let mut pacer = Pacer::new(start, PACKET_BYTES);
+            let wake_at = pacer.subscribe();
+            pacer.has_overflowed = true;
+            pacer.set_pace(start, WINDOW, factor * LONG_ROUND_TRIP);
+            let burst_bytes = burst_packets * PACKET_BYTES;
+            assert_eq!(pacer.limit(WINDOW, || start), burst_bytes + 1);
+            pacer.on_sent(start, burst_bytes);
+            assert_eq!(pacer.limit(WINDOW, || start), burst_bytes + 1);
+            assert_eq!(*wake_at.borrow(), start + Duration::from_millis(wait_ms));
+            assert_eq!(pacer.limit(WINDOW, || *wake_at.borrow()), burst_bytes + PACKET_BYTES + 1);
+        }
     }
 
     #[test]
