@@ -38,6 +38,13 @@ pub(super) enum LeaderRequest {
 }
 
 impl LeaderRequest {
+    pub(super) const fn body_bytes(&self) -> usize {
+        match self {
+            Self::Call(_, _, body) => body.len(),
+            Self::Manage(_) => 0,
+        }
+    }
+
     pub(super) fn into_request(self, id: u64) -> ClientRequest {
         match self {
             Self::Call(client, sequence, body) => {

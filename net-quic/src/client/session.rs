@@ -17,6 +17,9 @@ use tokio::time::{Instant, sleep_until};
 
 /// Timeout of one attempt, after which another node is tried.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(700);
+/// What a link of 1 Mbit/s carries in that time. A larger command gets longer, because a second node
+/// would send it to the same peers again, and so delay both attempts.
+const ATTEMPT_BYTES: usize = 87_500;
 /// Minimum attempt timeout in latencies of a recent call. A node keeps its queue below a third of the timeout.
 const ATTEMPT_LATENCIES: u32 = 8;
 /// Minimum attempt timeout in round trips. Covers client to leader, leader to followers, and their
@@ -70,8 +73,8 @@ pub struct SessionOptions {
     /// new leader.
     ///
     /// With `None`, the default, a call keeps its place in the queue of an elected leader, or of a node
-    /// that serves other calls, for all of its timeout. Otherwise the wait is 700 ms or eight recent
-    /// latencies.
+    /// that serves other calls, for all of its timeout. Otherwise the wait is eight recent latencies,
+    /// and at least 700 ms plus the time that a large command takes at 1 Mbit/s.
     pub attempt: Option<Duration>,
 }
 
@@ -334,7 +337,7 @@ impl Session {
                 let latency = self.client.latency_without_overload();
                 latency
                     .map_or(Duration::MAX, |latency| latency * ATTEMPT_LATENCIES)
-                    .max(ATTEMPT_TIMEOUT)
+                    .max(ATTEMPT_TIMEOUT * (1 + request.body_bytes() / ATTEMPT_BYTES) as u32)
             });
             let timeout = if !self.deduplicates || time_remaining <= attempt_timeout {
                 // This is the last attempt. Reading the round-trip time would lock the connection.
