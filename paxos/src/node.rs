@@ -9,7 +9,7 @@ use crate::{
         sticky::StickyNegotiation,
     },
     flow::resend::LossDetector,
-    message::Purpose,
+    message::{Purpose, ReadId},
     proposer::{LocalResponse, Proposal},
     slots::{SlotId, Slots},
 };
@@ -17,10 +17,10 @@ use alloc::{collections::VecDeque, vec::Vec};
 use consensus_core::{
     Ballot, Boot, Effects, Input, Lsn, Members, NodeId, Protocol, RecoverError, Tally, Time, Token,
     Unsynced,
-    contract::register::{Event, Key, Request},
+    contract::register::{Event, Instance, Key, Request},
     hashed::HashedMap,
     prefetch,
-    sorted::{SequenceMap, SortedSet},
+    sorted::{SequenceMap, SortedMap, SortedSet},
 };
 
 /// One node of single-decree Paxos, for any number of instances.
@@ -51,6 +51,8 @@ pub struct Paxos {
     /// failed to respond to a request. A thrifty proposer prefers the other peers.
     pub(crate) silent_peers: SortedSet<NodeId>,
     pub(crate) loss_detector: LossDetector,
+    /// For each peer, the newest read that asked for a large value of unknown outcome, and that value's instance.
+    pub(crate) large_value_reads: SortedMap<NodeId, (Instance, ReadId)>,
     /// The last proposal or read number allocated in this incarnation.
     pub(crate) last_operation_number: u64,
     pub(crate) sticky_negotiation: StickyNegotiation,
@@ -123,6 +125,7 @@ impl Protocol for Paxos {
             unsynced_responses: Unsynced::new(last_lsn),
             silent_peers: SortedSet::new(),
             loss_detector: LossDetector::default(),
+            large_value_reads: SortedMap::new(),
             last_operation_number: 0,
             sticky_negotiation: StickyNegotiation::default(),
             round_zero_proposal_numbers: VecDeque::new(),

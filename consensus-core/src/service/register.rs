@@ -373,6 +373,7 @@ impl RegisterService {
                 self.cache.invalidate(&instance.key);
                 if let Some((key, mut in_flight)) = self.take_in_flight(token) {
                     for job in in_flight.jobs.iter_mut() {
+                        self.blocked_calls.insert(job.id);
                         job.unresolved_version =
                             was_offered.then_some(instance.version).or(job.unresolved_version);
                     }
@@ -455,6 +456,8 @@ impl RegisterService {
                 self.respond_written(job.id, instance.version, sink);
                 continue;
             }
+            // Another node has the key. The driver abandons the call if its caller has left.
+            self.blocked_calls.insert(job.id);
             match job.kind {
                 // Try the next version, or a later one if the cache has advanced meanwhile.
                 JobKind::Put { .. } => self.put(&key, job, sink),

@@ -34,6 +34,10 @@
 //! or an older version. The reader puts K's value in its place. That is the report that the acceptor
 //! would have sent after a `Chosen` for K, so the rules above hold. Otherwise the readers of a large
 //! value would fill the links, ahead of the write that replaces it.
+//!
+//! While a proposer's large value is in transit, reads complete among the other acceptors, and each would
+//! leave another copy on the proposer's link. So an acceptor sends a reader one copy of a large value that
+//! it does not know to be chosen, and ignores further queries for it. A reader that still needs its report resends.
 
 use crate::{
     Message, Paxos, Timer,
@@ -49,6 +53,9 @@ use consensus_core::{
     Early, Effects, NodeId, Tally, Token,
     contract::register::{Event, Instance, Key, Reason, Version},
 };
+
+/// A smaller value fits the first round trip of a connection [RFC 9002, section 7.2], so a copy costs less than a resend.
+const LARGE_VALUE_BYTES: usize = 16 << 10;
 
 /// An acceptor's report about a key, which may include what it knows as a learner.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -218,8 +225,33 @@ impl Paxos {
             accepted.take_if(|(version, _)| version.0 <= u64::from(known_version));
         }
         let chosen = chosen && accepted.is_some();
+        if let Some((version, Acceptance { value, .. })) = &accepted
+            && !chosen
+            && value.len() >= LARGE_VALUE_BYTES
+            && self.is_further_query(
+                from,
+                Instance { key: key.clone(), version: *version },
+                read_id,
+            )
+        {
+            return;
+        }
         let message = Message::Report { key, read: read_id, version, accepted, chosen };
         effects.send(from, message);
+    }
+
+    /// Notes a query for the large value of `instance`. Returns whether it follows another for the same
+    /// value, and is not resent.
+    fn is_further_query(&mut self, from: NodeId, instance: Instance, read_id: ReadId) -> bool {
+        match self.large_value_reads.get_mut(&from) {
+            Some((last_instance, newest_id)) if *last_instance == instance => {
+                core::mem::replace(newest_id, read_id.max(*newest_id)) < read_id
+            }
+            _ => {
+                self.large_value_reads.insert(from, (instance, read_id));
+                false
+            }
+        }
     }
 
     pub(crate) fn on_report(

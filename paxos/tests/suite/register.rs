@@ -61,6 +61,28 @@ fn a_read_accepts_a_report_with_the_value_that_it_knows() {
     assert_eq!(cluster.read_result(3, token), Some((1, &b"x"[..])));
 }
 
+/// Each copy would wait on the proposer's link, ahead of its next proposals.
+#[test]
+fn reads_get_one_copy_of_a_large_value_that_is_in_transit() {
+    let mut cluster = cluster(3);
+    let value = "x".repeat(20_000);
+    cluster.propose(1, &value);
+    cluster.deliver(1, 2, "Prepare");
+    cluster.deliver(2, 1, "Promise");
+    let queries = [(); 3].map(|()| {
+        cluster.read(3);
+        cluster.deliver(3, 1, "Query")
+    });
+    cluster.take_message(1, 3, "Report");
+    assert!(!cluster.has_message(1, 3, "Report"));
+    // A read that needs this acceptor resends its query, in any order.
+    for query in queries {
+        cluster.inject_message(3, 1, query);
+        let report = cluster.take_message(1, 3, "Report");
+        assert!(matches!(report, Message::Report { accepted: Some(_), .. }));
+    }
+}
+
 /// A quorum that reports one ballot is proof enough after all nodes have forgotten the learned
 /// value.
 #[test]

@@ -378,6 +378,21 @@ fn waiting_calls_give_up_their_room_except_the_newest_write() {
     assert_eq!(take_blocked(&mut fixture), gets[1..]);
 }
 
+/// Otherwise the driver would let it retry long after its caller has left.
+#[test]
+fn a_put_that_loses_to_another_node_is_reported_as_blocked() {
+    for is_superseded in [false, true] {
+        let mut fixture = new_fixture(1);
+        let call = fixture.call(&put("x"));
+        let (token, ..) = fixture.expect_proposal();
+        match is_superseded {
+            true => fixture.deliver_superseded(token, 1, false),
+            false => fixture.deliver_chosen(Some(token), 1, &rival_proposal(2, 1, None)),
+        }
+        assert_eq!(Service::<StubProtocol>::next_blocked_call(&mut fixture.service), Some(call));
+    }
+}
+
 #[test]
 fn the_newest_call_is_next_after_a_caller_has_left() {
     let mut fixture = new_fixture(1);
