@@ -12,6 +12,7 @@
 //! the transaction may have committed or may still commit, and the client gets [`Answer::Unknown`].
 
 mod known_values;
+mod large_writes;
 mod resend;
 mod shared_reads;
 
@@ -148,6 +149,8 @@ pub(super) struct Gateway {
     probes: SortedMap<NodeId, resend::Probes>,
     /// By the body of their calls.
     readers: BTreeMap<Bytes, shared_reads::Readers>,
+    /// By their first key.
+    writers: BTreeMap<Bytes, large_writes::Writers>,
     /// How long the latest read ran.
     read_latency: Duration,
     /// Each call without a session occupies a slot, and a shard remembers the last call of each
@@ -156,7 +159,7 @@ pub(super) struct Gateway {
     free_slots: Vec<Sequence>,
     /// The number of attempts that were retried after a conflict.
     pub(super) conflict_count: u64,
-    /// The pending calls that have met a lock, or begun to wait for another read, since the driver last asked.
+    /// The pending calls that have met a lock, or wait for another call, since the driver last asked.
     pub(super) blocked_calls: BTreeSet<CallId>,
     pub(super) reads_once: bool,
 }
@@ -215,6 +218,7 @@ impl Gateway {
             deadlines: BTreeSet::new(),
             probes: SortedMap::new(),
             readers: BTreeMap::new(),
+            writers: BTreeMap::new(),
             read_latency: Duration::ZERO,
             slot_count: 0,
             free_slots: Vec::new(),
@@ -332,6 +336,7 @@ impl Gateway {
             if let Task::Read(read) = &call.task {
                 self.remove_reader(&read.body, call_number);
             }
+            self.remove_writer(&call, call_number);
         }
     }
 
@@ -383,7 +388,10 @@ impl Gateway {
     /// Starts a new attempt.
     fn start_attempt(&mut self, now: Time, call_number: u64, out: &mut GatewayOutput<'_>) {
         self.end_attempt(call_number);
-        if !self.hold_if_silent(now, call_number, out) && !self.hold_if_shared(now, call_number) {
+        if !self.hold_until_turn(now, call_number)
+            && !self.hold_if_silent(now, call_number, out)
+            && !self.hold_if_shared(now, call_number)
+        {
             self.send_requests(now, call_number, out);
         }
     }

@@ -93,7 +93,11 @@ fn a_read_that_fails_at_one_shard_restarts_at_all_shards() {
 
 /// A call that writes 200 kB.
 fn large_write_call(client: ClientId) -> Call {
-    let put = Step::Put { key: "key".into(), value: vec![7; 200_000].into() };
+    write_call(client, 200_000)
+}
+
+fn write_call(client: ClientId, value_bytes: usize) -> Call {
+    let put = Step::Put { key: "key".into(), value: vec![7; value_bytes].into() };
     Call {
         id: CallId(1),
         client,
@@ -103,6 +107,32 @@ fn large_write_call(client: ClientId) -> Call {
 }
 
 const TRANSACTION: Transaction = Transaction { coordinator: NodeId(1), boot: Boot(1), sequence: 1 };
+
+#[test]
+fn large_writes_of_one_key_take_turns() {
+    let mut gateway = Gateway::new(SHARD_COUNT, Limits::default(), Boot(1));
+    let (mut requests, mut responses) = (Vec::new(), Vec::new());
+    let mut out = GatewayOutput { requests: &mut requests, responses: &mut responses };
+    for number in 1..=6 {
+        let call = Call { id: CallId(number), ..large_write_call(ClientId(number.into())) };
+        gateway.call(Time::ZERO, call, &mut out);
+    }
+    // After a caller has left, the newest call is next.
+    for (expected_client, leaving_call) in
+        [(1, None), (2, Some(3)), (6, None), (4, None), (5, None)]
+    {
+        let [(id, ShardRequest::Transact { client, .. })] = shard_requests(out.requests)[..] else {
+            panic!("exactly one transaction runs");
+        };
+        assert_eq!(client, ClientId(expected_client));
+        leaving_call.into_iter().for_each(|number| gateway.abandon(CallId(number)));
+        let reply = encode(&Reply::Committed { transaction: TRANSACTION });
+        gateway.on_reply(Time::ZERO, id, Some(reply), &mut out);
+        gateway.wake(Time::ZERO, &mut out);
+    }
+    assert_eq!(out.responses.len(), 5);
+    assert!(gateway.writers.is_empty() && gateway.next_deadline().is_none());
+}
 
 /// Starts a read, and completes its first round with a large value in each shard. Returns that item.
 fn read_large_values(gateway: &mut Gateway, out: &mut GatewayOutput<'_>) -> Item {
@@ -216,7 +246,7 @@ fn a_request_is_resent_only_if_its_shard_lacks_it() {
     for id in 1..=3 {
         gateway.call(
             Time::ZERO,
-            Call { id: CallId(id), ..large_write_call(ClientId(0)) },
+            Call { id: CallId(id), ..write_call(ClientId(0), 1_000) },
             &mut out,
         );
     }
@@ -247,7 +277,7 @@ fn a_write_without_a_session_holds_a_slot_until_it_has_a_result() {
     let mut out = GatewayOutput { requests: &mut requests, responses: &mut responses };
     let begin_call = |gateway: &mut Gateway, id, out: &mut GatewayOutput<'_>| {
         let id = CallId(id);
-        let call = large_write_call(ClientId(0));
+        let call = write_call(ClientId(0), 1_000);
         gateway.call(Time::ZERO, Call { id, ..call }, out);
     };
     let sent_slots = |out: &mut GatewayOutput<'_>| {
