@@ -59,7 +59,10 @@ impl<A: Algorithm> ServiceRunner<A> {
             if self.admission[queue_index].held_count() == 0 {
                 continue;
             }
-            let late_ids = self.admission[queue_index].expire(now);
+            let (due_calls, late_ids) = self.admission[queue_index].expire(now);
+            for queued_call in due_calls {
+                self.admit_held(now, queue_index, queued_call);
+            }
             if !late_ids.is_empty() {
                 self.counters.refused_late.add(late_ids.len() as u64);
                 self.counters.refused_busy.add_shared(late_ids.len() as u64);
@@ -69,10 +72,14 @@ impl<A: Algorithm> ServiceRunner<A> {
                 let Some(queued_call) = self.admission[queue_index].next_call(now) else {
                     break;
                 };
-                let deadline = queued_call.options.deadline.map(|at| self.clock.time_of(at));
-                self.handle_call(now, queued_call, Some(queue_index).zip(deadline));
+                self.admit_held(now, queue_index, queued_call);
             }
         }
+    }
+
+    fn admit_held(&mut self, now: Time, queue_index: usize, queued_call: QueuedCall) {
+        let deadline = queued_call.options.deadline.map(|at| self.clock.time_of(at));
+        self.handle_call(now, queued_call, Some(queue_index).zip(deadline));
     }
 
     /// Frees the room of a call that waits for a key. Nothing limits its retries from then on, so they

@@ -28,6 +28,7 @@
 //! - Reads have a window and a queue of their own, because most need neither the links nor the disk.
 //!   So do the openings of sessions, which skip the application and would make a slow one look fast.
 //! - A call that [waits for a key](crate::service::Service::next_blocked_call) gives up its room.
+//! - Without overload, a call that is short of time is [admitted without room](CallQueue::expire), so a false alarm rejects nothing.
 //! - Calls without a deadline are not counted. Without one, a node cannot tell when work is wasted.
 //!
 //! # Other reasons for `Busy`

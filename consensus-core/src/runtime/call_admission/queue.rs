@@ -203,24 +203,36 @@ impl CallQueue {
     }
 
     fn next_expiry(&self) -> Time {
-        let expires_in = self.earliest_deadline.since(Time::ZERO + self.window.time_needed());
+        let expires_in = self.earliest_deadline.since(Time::ZERO + self.window.time_at_risk());
         (Time::ZERO + expires_in).max(self.last_expiry_at + EXPIRY_INTERVAL)
     }
 
-    /// Removes and returns the waiting calls that could no longer finish in time.
-    pub(in crate::runtime) fn expire(&mut self, now: Time) -> Vec<CallId> {
+    /// Removes the calls that can wait no longer. Returns those to admit without room, and those to reject.
+    ///
+    /// Drains and turns make some calls wait longer than one queue of all calls would. If such a queue
+    /// would serve a call in time, the limit must not make it fail.
+    pub(in crate::runtime) fn expire(&mut self, now: Time) -> (Vec<QueuedCall>, Vec<CallId>) {
         self.paused_until.take_if(|until| *until <= now);
         if self.window.stalls_at() <= now {
             self.window.on_stalled(now);
         }
         if now < self.next_expiry() {
-            return Vec::new();
+            return Default::default();
         }
         self.last_expiry_at = now;
         let finishes_at = now + self.window.time_needed();
+        let mut due_calls = Vec::new();
+        if let Some(latency) = self.window.latency_without_limit(self.held_count) {
+            let at_risk_until = now + self.window.time_at_risk();
+            due_calls = self.remove_calls(|&HeldCall { arrived_at, deadline, .. }| {
+                let is_overtaken = now.since(arrived_at) >= latency && deadline <= at_risk_until;
+                (is_overtaken || deadline <= finishes_at)
+                    && now.max(arrived_at + latency) < deadline
+            });
+        }
         let late_ids = self.remove_held(|_, deadline| deadline <= finishes_at);
         self.window.on_rejected(late_ids.len());
-        late_ids
+        (due_calls, late_ids)
     }
 
     /// Removes and returns the waiting calls that `should_remove` selects by ID and deadline.
@@ -228,28 +240,36 @@ impl CallQueue {
         &mut self,
         mut should_remove: impl FnMut(CallId, Time) -> bool,
     ) -> Vec<CallId> {
-        let mut removed_ids = Vec::new();
+        let calls = self.remove_calls(|held| should_remove(held.call.call.id, held.deadline));
+        calls.iter().map(|removed| removed.call.id).collect()
+    }
+
+    fn remove_calls(
+        &mut self,
+        mut should_remove: impl FnMut(&HeldCall) -> bool,
+    ) -> Vec<QueuedCall> {
+        let mut removed_calls = Vec::new();
         self.earliest_deadline = Time::from_nanos(u64::MAX);
         // In the order of the turns: the values of the sources differ between replays of a seed.
         self.turns.retain(|source| {
             let Some(queue) = self.queues.get_mut(source) else {
                 return false;
             };
-            queue.retain(|HeldCall { call: QueuedCall { call, .. }, deadline, .. }| {
-                let is_removed = should_remove(call.id, *deadline);
-                if is_removed {
-                    removed_ids.push(call.id);
-                    self.held_bytes -= call.body.len();
+            for _ in 0..queue.len() {
+                let Some(held) = queue.pop_front() else { break };
+                if should_remove(&held) {
+                    self.held_bytes -= held.call.call.body.len();
+                    removed_calls.push(held.call);
                 } else {
-                    self.earliest_deadline = self.earliest_deadline.min(*deadline);
+                    self.earliest_deadline = self.earliest_deadline.min(held.deadline);
+                    queue.push_back(held);
                 }
-                !is_removed
-            });
+            }
             !queue.is_empty()
         });
         self.queues.retain(|_, queue| !queue.is_empty());
-        self.held_count -= removed_ids.len();
-        removed_ids
+        self.held_count -= removed_calls.len();
+        removed_calls
     }
 
     /// Counts a call that is passed to the service.

@@ -180,7 +180,11 @@ fn simulate(
                 admission.on_batch_ended(now, (locks_met / key_count) as u64);
             }
             admission.on_batch_started(round_trip, Duration::ZERO);
-            rejected_ids.extend(admission.expire(now));
+            let (due_calls, late_ids) = admission.expire(now);
+            rejected_ids.extend(late_ids);
+            for id in due_calls.iter().map(|due| due.call.id) {
+                start(admission, id, started_at[id.0 as usize]);
+            }
             while let Some(queued_call) = admission.next_call(now) {
                 let id = queued_call.call.id;
                 start(admission, id, started_at[id.0 as usize]);
@@ -361,7 +365,7 @@ fn a_window_that_completes_at_once_is_refilled_in_parts() {
     }
     let mut bursts = Vec::new();
     for _ in 0..4 {
-        assert!(admission.expire(now).is_empty());
+        assert!(admission.expire(now).1.is_empty());
         let mut call_count = 0;
         while let Some(queued_call) = admission.next_call(now) {
             admission.on_admitted(now, queued_call.call.id, 4_000, now + SECOND);
@@ -553,7 +557,7 @@ fn the_latency_of_a_past_outage_rejects_no_calls() {
         admission.on_batch_ended(now, 0);
         (verdict_beside_others, judge(admission, now))
     };
-    assert_eq!(serve(&mut admission, 8, 5 * SECOND), (Verdict::Reject, Verdict::Admit));
+    assert_eq!(serve(&mut admission, 8, 5 * SECOND), (Verdict::Hold, Verdict::Admit));
     serve(&mut admission, 1, 100 * MS);
     serve(&mut admission, 1, 100 * MS);
     assert_eq!(serve(&mut admission, 2, 100 * MS), (Verdict::Admit, Verdict::Admit));

@@ -51,8 +51,8 @@ enum Phase {
     Lenient,
     /// The limit grows until the latency is too high.
     Probing,
-    /// The limit was cut, and the effect on the latency is not known yet.
-    Draining { started_at: Time, peak: Work },
+    /// The limit was cut, and the effect on the latency is not known yet. Has the load and the rate before the cut.
+    Draining { started_at: Time, peak: Work, rate: Work },
 }
 
 #[derive(Debug, Default)]
@@ -152,6 +152,10 @@ impl Window {
         matches!(self.phase, Phase::Lenient)
     }
 
+    const fn is_draining(&self) -> bool {
+        matches!(self.phase, Phase::Draining { .. })
+    }
+
     /// How long to pause, if a quarter of the window has been admitted since `earlier` was open.
     /// A whole window would travel as one message and complete at once, and the link would be idle
     /// during every round trip.
@@ -165,7 +169,24 @@ impl Window {
     /// reserve costs nothing under overload, when another call can take the place of a rejected one.
     pub(super) fn time_needed(&self) -> Duration {
         let reserve = self.allowed_latency / if self.is_overloaded { 1 } else { 4 };
-        if self.path.latency.is_zero() { PROMPT_LATENCY } else { self.path.latency + reserve }
+        // A drain admits no call until the queue that was measured has gone.
+        let latency_max = if self.is_draining() { self.allowed_latency } else { Duration::MAX };
+        let latency = self.path.latency.min(latency_max);
+        if latency.is_zero() { PROMPT_LATENCY } else { latency + reserve }
+    }
+
+    /// The time left from which a waiting call is at risk.
+    pub(super) fn time_at_risk(&self) -> Duration {
+        self.time_needed().max(self.path.timeout / 2)
+    }
+
+    /// How long a call may take if `held` more were open. `None` under overload, or without a measured rate.
+    pub(super) fn latency_without_limit(&self, held: usize) -> Option<Duration> {
+        // The rate is up to a round old, and a node that is short of CPU time does not see its other queues.
+        let seconds =
+            (self.open.calls + held as f64) / self.path.rate.calls + ROUND_MIN.as_secs_f64();
+        let is_overloaded = self.is_overloaded || self.round.has_late_calls;
+        Duration::try_from_secs_f64(seconds).ok().filter(|_| !is_overloaded)
     }
 
     /// Whether `work` is known to take longer than `time`.
@@ -317,7 +338,8 @@ impl Window {
             if self.exceeds_minimum(round.peak) {
                 // Less than the base, so that the next round shows it.
                 self.limit = self.limit.min(self.path.work_for(allowed_latency / 2));
-                self.phase = Phase::Draining { started_at: now, peak: round.peak };
+                let (peak, rate) = (round.peak, self.path.rate);
+                self.phase = Phase::Draining { started_at: now, peak, rate };
             }
         }
     }
@@ -373,25 +395,17 @@ impl Window {
         self.path.lowest_latency.add(now, latency);
         self.has_seen_queue |= latency > self.path.lowest_latency.get() * 5 / 4;
         let (was_too_slow, is_shared) = (latency > self.allowed_latency, self.sharer_count() > 1);
-        let is_draining = matches!(self.phase, Phase::Draining { .. });
-        if is_draining || !self.exceeds_minimum(round.peak) {
+        if self.is_draining() || !self.exceeds_minimum(round.peak) {
             // This is the base. A lost packet delays the calls behind it by a round trip, which is no queue.
             self.allowed_latency = latency * 3 / 2 + allowance / 2 + self.path.round_trip;
-            // Near the timeout, only the smallest window proves that. The queue of another group cannot be ruled out.
-            let is_smallest = self.limit.calls <= 2.0 * self.calls_min();
-            let is_proven =
-                if is_smallest { round.was_full } else { latency < self.path.timeout * 2 / 3 };
-            if self.has_been_late && is_proven && !is_shared && self.path.has_slowed() {
-                // Unless a drain has not helped, a few slow calls may be a queue, which must not double.
-                self.has_seen_queue &=
-                    is_smallest && !(is_draining && latency > previous_latency * 3 / 4);
-                self.path.lowest_latency = Default::default();
-                self.path.lowest_latency.add(now, latency);
+            // The queue of another group cannot be ruled out.
+            if self.has_been_late && !is_shared && self.path.has_slowed() {
+                self.accept_slower_path(now, round, previous_latency);
             }
         }
         self.allowed_latency =
             self.allowed_latency.min(self.path.allowed_max(is_shared)).max(allowance);
-        if let Phase::Draining { peak, .. } = self.phase
+        if let Phase::Draining { peak, rate, .. } = self.phase
             && latency <= self.allowed_latency
         {
             // If the drain has not helped, the path is slow and not full. Otherwise Little's law gives the part
@@ -400,9 +414,31 @@ impl Window {
                 latency.min(self.path.transit_max()).div_duration_f64(previous_latency);
             let share = if was_too_slow { 1.0 } else { transit_share.min(1.0) };
             // That load may have been far too high, and its queue still growing.
-            let limit_max =
-                self.path.work_for((2 * self.allowed_latency).min(self.path.timeout * 3 / 4));
-            self.limit = self.limit.max((peak * share).min(limit_max));
+            let carried = rate.max(self.path.rate) * self.allowed_latency.as_secs_f64();
+            let time_max = (2 * self.allowed_latency).min(self.path.timeout * 3 / 4);
+            self.limit =
+                self.limit.max((peak * share).min(carried).min(self.path.work_for(time_max)));
+        }
+    }
+
+    /// Forgets the lowest latency, if the latest one is certainly not that of a queue.
+    fn accept_slower_path(&mut self, now: Time, round: &Round, previous_latency: Duration) {
+        let latency = self.path.latency;
+        let is_smallest = self.limit.calls <= 2.0 * self.calls_min();
+        // Near the timeout, only the smallest window proves it. A latency that still rises is that of another kind of call.
+        let is_proven = match is_smallest {
+            true => round.was_full && latency <= previous_latency * 9 / 8,
+            false => latency < self.path.timeout * 2 / 3,
+        };
+        if !is_proven {
+            return;
+        }
+        self.path.lowest_latency = Default::default();
+        self.path.lowest_latency.add(now, latency);
+        // The limit may double again, unless the few calls of the smallest window may be a slow application's queue.
+        let was_drain_useless = self.is_draining() && latency > previous_latency * 3 / 4;
+        if !is_smallest || was_drain_useless {
+            self.has_seen_queue = false;
         }
     }
 

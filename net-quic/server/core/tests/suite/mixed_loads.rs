@@ -99,6 +99,8 @@ struct Class {
     value_bytes: usize,
     timeout: Duration,
     has_hot_key: bool,
+    /// Otherwise each caller cycles through so many keys of its own.
+    cold_key_count: u32,
     caller_count: u32,
     period: Duration,
     /// Whether all callers call at the same moment.
@@ -129,6 +131,7 @@ impl Class {
                 draw_scale(world, 0.3, 60.0)
             }),
             has_hot_key: is_one_in(world, 3),
+            cold_key_count: u32::MAX,
             caller_count,
             period: interval * caller_count,
             is_periodic: is_one_in(world, 3),
@@ -231,7 +234,7 @@ impl<'a> Cluster<'a> {
                     sleep_until(due_at).await;
                     let cold_key = ((class_index as u64 + 1) << 40)
                         + (u64::from(caller) << 20)
-                        + calls.len() as u64;
+                        + calls.len() as u64 % u64::from(class.cold_key_count);
                     let key = if class.has_hot_key { 0 } else { cold_key };
                     let read = workload.read(key).filter(|_| class.is_read);
                     let started_at = Instant::now();
@@ -337,7 +340,9 @@ fn a_burst_leaves_no_trace<A: Runnable>(
             let steady_sessions = cluster.connect(&steady).await;
             let burst_sessions = cluster.connect(&burst).await;
             let start = Instant::now();
-            let length = steady.period * (4.0 / steady.period.as_secs_f64()).ceil() as u32;
+            // Both periods use the same keys, because a key's shard decides how many links its value crosses.
+            steady.cold_key_count = (4.0 / steady.period.as_secs_f64()).ceil() as u32;
+            let length = steady.period * steady.cold_key_count;
             let before = start + length..start + 2 * length;
             let burst_period =
                 before.end..before.end + SECOND.mul_f64(draw_scale(&world, 0.3, 3.0));
@@ -381,7 +386,8 @@ fn a_burst_leaves_no_trace<A: Runnable>(
 /// Seeds that have found a bug: readers of a key beside its writers; a large value in that key; reads beside
 /// an import; small writes beside large ones, and the reverse; a queue that takes half the timeout, and one that takes
 /// 80 % of it; late responses that fill a connection; a connection that takes jitter for loss;
-/// reads behind the writes of a slow application; and copies of a large value that delay its replacement.
+/// reads behind the writes of a slow application; copies of a large value that delay its replacement,
+/// made by shards, by acceptors and by a client; turns that make a shared connection late; and a drain after a false alarm.
 /// Transactions also get a light load, which they serve without admission.
 const HOT_READERS_SEED: u64 = 9;
 const LARGE_HOT_VALUE_SEED: u64 = 70_185;
@@ -397,6 +403,10 @@ const LATE_RESPONSES_SEED: u64 = 150_074;
 const JITTER_SEED: u64 = 150_075;
 const WAITING_READS_SEED: u64 = 250_042;
 const COPIED_VALUE_SEED: u64 = 290_082;
+const REPORTED_VALUE_SEED: u64 = 150_066;
+const RESENT_COMMAND_SEED: u64 = 330_196;
+const UNEQUAL_TURNS_SEED: u64 = 330_003;
+const FALSE_ALARM_SEEDS: [u64; 2] = [400_128, 250_037];
 const LIGHT_LOAD_SEED: u64 = 6;
 
 macro_rules! mixed_load_tests {
@@ -426,18 +436,18 @@ macro_rules! mixed_load_tests {
 }
 
 mixed_load_tests! {
-    in_paxos: Paxos, |_| Default::default(), false, [IMPORT_SEED, PAXOS_IMPORT_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, QUEUED_WRITERS_SEED];
+    in_paxos: Paxos, |_| Default::default(), false, [IMPORT_SEED, PAXOS_IMPORT_SEED, FALSE_ALARM_SEEDS[0]], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, QUEUED_WRITERS_SEED, REPORTED_VALUE_SEED];
     in_multipaxos: MultiPaxos, |_| Default::default(), false, [IMPORT_SEED, LONG_QUEUE_SEED, WAITING_READS_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, LATE_RESPONSES_SEED];
     in_raft: Raft, |_| Default::default(), false, [IMPORT_SEED, SMALL_WRITES_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, JITTER_SEED];
-    in_twophase: TwoPhase, |_| Default::default(), false, [LIGHT_LOAD_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
+    in_twophase: TwoPhase, |_| Default::default(), false, [LIGHT_LOAD_SEED, FALSE_ALARM_SEEDS[1]], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
     // Classic mode assumes bounded delays, which a full link does not have.
     in_threephase: ThreePhase, |_| threephase::Options { mode: threephase::Mode::Quorum, ..Default::default() }, false, [LIGHT_LOAD_SEED, NEARLY_LATE_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
-    in_a_replicated_coordinator: OverRaft, |_| Default::default(), false, [LIGHT_LOAD_SEED, LARGE_WRITES_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
-    in_shards: OverShards, |shards| sharded::Options { shards, ..Default::default() }, false, [LIGHT_LOAD_SEED, SHARDS_IMPORT_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, COPIED_VALUE_SEED];
+    in_a_replicated_coordinator: OverRaft, |_| Default::default(), false, [LIGHT_LOAD_SEED, LARGE_WRITES_SEED, UNEQUAL_TURNS_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
+    in_shards: OverShards, |shards| sharded::Options { shards, ..Default::default() }, false, [LIGHT_LOAD_SEED, SHARDS_IMPORT_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, COPIED_VALUE_SEED, RESENT_COMMAND_SEED];
     in_groups: Raft, |_| Default::default(), true, [IMPORT_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
 }
 
-/// The disks slow down until a write takes 40 to 70 % of the timeout. Fewer open calls would be no faster.
+/// The disks slow down until a write takes 40 to 80 % of the timeout. Fewer open calls would be no faster.
 fn a_slow_disk_is_no_overload<A: Runnable>(options: fn(u16) -> A::Options, has_groups: bool) {
     let run = |seed, has_admission| {
         Simulation::new(seed).check(async move |world| {
@@ -449,6 +459,7 @@ fn a_slow_disk_is_no_overload<A: Runnable>(options: fn(u16) -> A::Options, has_g
                 value_bytes: 16,
                 timeout: 10 * SECOND,
                 has_hot_key: false,
+                cold_key_count: u32::MAX,
                 caller_count: draw_scale(&world, 10.0, 300.0) as u32,
                 period: 20 * MILLISECOND,
                 is_periodic: false,
@@ -456,7 +467,7 @@ fn a_slow_disk_is_no_overload<A: Runnable>(options: fn(u16) -> A::Options, has_g
             };
             let sessions = cluster.connect(&class).await;
             let (disk_time, latency_share) =
-                (MILLISECOND * world.random(30..=100) as u32, draw_scale(&world, 0.4, 0.7));
+                (MILLISECOND * world.random(30..=100) as u32, draw_scale(&world, 0.4, 0.8));
             let set_disks = |time| {
                 conditions.set_links(&world, conditions.delay);
                 for id in NODES {

@@ -298,7 +298,8 @@ async fn overload(
 /// the node with most of their timeout spent; a follower that falls behind on a shared uplink; aborts
 /// that pass for capacity, that undo a cut, and that pass for a fast path; a link that fills within
 /// one timeout, at once or in many small losses; a client that sends only calls that are about to expire;
-/// drains that leave a long link idle.
+/// drains that leave a long link idle; bursts of jumbo packets that overflow a queue; a queue of session
+/// openings that passes for a slow path; a drain that is undone although it has lost no rate.
 const THIN_CLIENT_LINK_SEED: u64 = 11;
 const SHARED_QUEUE_SEED: u64 = 4;
 const DROPPING_LINK_SEED: u64 = 12;
@@ -313,6 +314,9 @@ const OVERTAKING_ABORTS_SEED: u64 = 230_198;
 const FLOODED_LINK_SEEDS: [u64; 2] = [230_037, 170_317];
 const STALE_CLIENT_QUEUE_SEED: u64 = 210_157;
 const IDLE_LONG_LINK_SEEDS: [u64; 3] = [270_002, 290_145, 290_018];
+const JUMBO_BURST_SEEDS: [u64; 2] = [190_006, 290_104];
+const QUEUED_SESSIONS_SEED: u64 = 330_000;
+const RESTORED_QUEUE_SEED: u64 = 330_181;
 /// This seed, and every eighth after it, has an application that takes 10 to 100 ms per call.
 const SLOW_APPLICATION_SEED: u64 = 5;
 
@@ -375,6 +379,7 @@ fn raft_survives_overload() {
         SLOW_APPLICATION_SEED,
         UNEVEN_UPLINK_SEED,
         STALE_CLIENT_QUEUE_SEED,
+        QUEUED_SESSIONS_SEED,
     ]);
 }
 
@@ -392,14 +397,14 @@ fn threephase_survives_overload() {
     survives_overload::<ThreePhase>(
         options,
         false,
-        &[SPENT_TIMEOUT_SEED, PROMPT_ABORTS_SEED, OVERTAKING_ABORTS_SEED],
+        &[SPENT_TIMEOUT_SEED, PROMPT_ABORTS_SEED, OVERTAKING_ABORTS_SEED, JUMBO_BURST_SEEDS[0]],
     );
 }
 
 #[test]
 #[ignore = "long tier: too slow without optimization"]
 fn a_replicated_coordinator_survives_overload() {
-    survives_with_defaults::<OverRaft>(&[IDLE_LONG_LINK_SEEDS[1]]);
+    survives_with_defaults::<OverRaft>(&[IDLE_LONG_LINK_SEEDS[1], RESTORED_QUEUE_SEED]);
 }
 
 #[test]
@@ -418,7 +423,8 @@ fn groups_survive_overload() {
     survives_overload::<Raft>(
         |_| raft::Options::default(),
         true,
-        &[[SHARED_QUEUE_SEED, LONG_THIN_LINK_SEED], FLOODED_LINK_SEEDS].concat(),
+        &[&[SHARED_QUEUE_SEED, LONG_THIN_LINK_SEED, JUMBO_BURST_SEEDS[1]][..], &FLOODED_LINK_SEEDS]
+            .concat(),
     );
 }
 
