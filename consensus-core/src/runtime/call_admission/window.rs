@@ -66,8 +66,6 @@ pub(super) struct Window {
     allowed_latency: Duration,
     /// Whether calls were late in the last round, or more were offered than fit their timeout.
     is_overloaded: bool,
-    /// The time since the last sign of overload. `None` once overload is confirmed, or demand exceeds [`LIMIT_MIN`].
-    calm_time: Option<Duration>,
     /// Whether the latency has ever been too high.
     has_been_late: bool,
     /// Whether the latency has risen under load since the window was last idle.
@@ -182,9 +180,9 @@ impl Window {
 
     /// How long a call may take if `held` more were open. `None` under overload, or without a measured rate.
     pub(super) fn latency_without_limit(&self, held: usize) -> Option<Duration> {
-        // The rate is up to a round old, and a node that is short of CPU time does not see its other queues.
-        let seconds =
-            (self.open.calls + held as f64) / self.path.rate.calls + ROUND_MIN.as_secs_f64();
+        let seconds = (self.open.calls + held as f64) / self.path.rate.calls;
+        // Calls with a timeout of less than a round would all be late before the overload is noticed.
+        let seconds = seconds.max(ROUND_MIN.as_secs_f64());
         let is_overloaded = self.is_overloaded || self.round.has_late_calls;
         Duration::try_from_secs_f64(seconds).ok().filter(|_| !is_overloaded)
     }
@@ -229,7 +227,7 @@ impl Window {
     pub(super) fn on_missed(&mut self, time: Duration) -> bool {
         let is_avoidable = time >= self.allowed_latency * 3 / 2;
         if is_avoidable && self.is_lenient() {
-            (self.phase, self.calm_time) = (Phase::Probing, Some(Duration::ZERO));
+            self.phase = Phase::Probing;
         }
         is_avoidable
     }
@@ -358,13 +356,7 @@ impl Window {
         let is_still_full = round.was_full && !self.is_lenient();
         let has_reason =
             self.is_overloaded || will_be_late || self.path.has_conflicts && is_crowded;
-        let calm_time = if self.is_lenient() { Some(Duration::ZERO) } else { self.calm_time };
-        let calm_time = calm_time.filter(|_| !self.is_overloaded && !is_crowded);
-        self.calm_time =
-            calm_time.map(|time| if has_reason { Duration::ZERO } else { time + elapsed });
-        // Callers in a closed loop keep a short queue full, so a false alarm must end by itself.
-        let may_recur = is_still_full && self.calm_time.is_none_or(|time| time < self.path.timeout);
-        self.phase = if has_reason || may_recur { Phase::Probing } else { Phase::Lenient };
+        self.phase = if has_reason || is_still_full { Phase::Probing } else { Phase::Lenient };
     }
 
     fn is_round_over(&self, now: Time, is_idle: bool) -> bool {
