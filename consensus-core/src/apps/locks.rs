@@ -145,6 +145,11 @@ impl Locks {
         self.holders.contains_key(&account)
     }
 
+    /// Whether a request for `account` would be refused, whatever its age.
+    pub(crate) fn refuses(&self, account: u64) -> bool {
+        self.policy == LockPolicy::NoWait && self.is_held(account)
+    }
+
     /// The transaction that holds the lock of `account`.
     pub(crate) fn holder(&self, account: u64) -> Option<Transaction> {
         self.holders.get(&account).copied()

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     NodeId, Protocol, Sequence, Time, Token,
-    bank::{Operation, Outcome, Work},
+    bank::{Operation, Outcome, Work, refusal},
     contract::atomic_commit::{self, AbortReason, Event, Kept, Request, Transaction, Vote},
     kv::encode,
     prefetch::load_bytes,
@@ -24,6 +24,10 @@ use bytes::Bytes;
 /// The response of the atomic commit and register services to a client that opens a session. They
 /// do not deduplicate calls: a retry with the same sequence number may execute a second time.
 pub const REMEMBERS_NO_CALLS: &[u8] = b"no calls are remembered";
+
+/// A transfer of this size is checked against the coordinator's own locks before it is sent. Its abort
+/// does not wait for the links, so the retries on a hot account would fill them.
+const LARGE_BYTES: usize = 16 << 10;
 
 /// Limits of a node's service and its bank, and the bank's lock policy.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -252,6 +256,12 @@ where
             return out.answer(call.id, Answer::Done(session_response));
         }
         match Operation::decode(call.body.clone()) {
+            // Its abort is certain. A transaction without work gets an ID for it, and uses no link.
+            Ok(Operation::Transfer { updates, .. })
+                if call.body.len() >= LARGE_BYTES && self.bank.must_refuse(&updates) =>
+            {
+                self.begin(call.id, alloc::vec![(self.bank.node(), Bytes::new())], out);
+            }
             Ok(Operation::Transfer { age, updates, note }) => {
                 let work = Work::encode_per_node(age, updates, &note, &mut self.arena);
                 self.begin(call.id, work, out);
@@ -290,6 +300,10 @@ where
                 if !self.pending_calls.on_started(token, transaction) {
                     out.requests.push(Request::Abort { transaction });
                 }
+            }
+            Event::Prepare { transaction, work } if work.is_empty() => {
+                let vote = Vote::No { reason: Bytes::from_static(refusal::LOCKED) };
+                out.requests.push(Request::Vote { transaction, vote });
             }
             Event::Prepare { transaction, work } => {
                 self.bank.prepare(transaction, work, &mut self.votes);

@@ -6,6 +6,7 @@ mod checkpoints;
 mod contract;
 mod cost;
 mod garbage;
+mod large_transfers;
 mod late_messages;
 mod leftovers;
 mod long_work;

@@ -121,6 +121,11 @@ impl Bank {
         self.node
     }
 
+    /// Whether a transfer with these updates, of any nodes, would now be refused for a lock here.
+    pub(crate) fn must_refuse(&self, updates: &[Update]) -> bool {
+        updates.iter().any(|update| update.node == self.node && self.locks.refuses(update.account))
+    }
+
     /// The accounts that differ from the initial balance, and the prepared transactions.
     #[must_use]
     pub fn holdings(&self) -> (Vec<Update>, Vec<(Transaction, Vec<Update>)>) {
