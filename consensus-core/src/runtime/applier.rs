@@ -228,7 +228,7 @@ impl<A: Algorithm> ServiceRunner<A> {
         let round_trip = Duration::from_nanos(self.counters.round_trip_ns.get());
         let write_time = Duration::from_nanos(self.counters.write_time_ns.get());
         for queue in &mut self.admission {
-            queue.on_batch_started(round_trip, write_time);
+            queue.window.fit_path(round_trip, write_time);
         }
         if self.held_count() > 0 {
             self.handle_held_calls(now);
@@ -447,7 +447,8 @@ impl<A: Algorithm> ServiceRunner<A> {
             (self.clock, &self.counters, &mut self.open_call_count);
         let admission = &mut self.admission;
         // Read the clock at most once, and only if it is needed.
-        let admission_time = admission.iter().any(CallQueue::has_open_calls).then(|| clock.now());
+        let has_open_calls = admission.iter().any(|queue| !queue.window.is_empty());
+        let admission_time = has_open_calls.then(|| clock.now());
         let mut now = admission_time;
         counters.answers.add(self.outbox.answers.len() as u64);
         let on_completed = |completion: CompletedCall| {

@@ -52,7 +52,6 @@ mod work;
 pub(super) use queue::CallQueue;
 
 use alloc::sync::Arc;
-use core::sync::atomic::AtomicUsize;
 
 /// What to do with a new call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -62,9 +61,9 @@ pub(super) enum Verdict {
     Reject,
 }
 
-/// Counts the windows of one host that have open calls, for each kind of call.
+/// For each kind of call, the windows of one host hold a weak reference while they have open calls.
 #[derive(Clone, Debug, Default)]
-pub(super) struct BusyWindows([Arc<AtomicUsize>; 3]);
+pub(super) struct BusyWindows([Arc<()>; 3]);
 
 impl BusyWindows {
     /// One group's queues for writes, reads and the openings of sessions, in this order.

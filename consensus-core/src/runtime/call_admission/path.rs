@@ -46,8 +46,9 @@ impl Mean {
 pub(super) struct Round {
     pub(super) started_at: Time,
     pub(super) completed: Work,
-    /// When the oldest completed call was admitted, and the work that had been completed until then.
-    pub(super) oldest_call: Option<(Time, Work)>,
+    /// Calls that complete together were worked on before their round began. So, as in BBR, the rate is
+    /// measured from the admission of the oldest one. Has that time, and the work completed until then.
+    pub(super) rate_start: (Time, Work),
     /// The latencies of the calls that were not prompt.
     pub(super) slow: Mean,
     /// The same for the calls that were admitted before the current drain. These are not in `slow`.
@@ -57,10 +58,18 @@ pub(super) struct Round {
     /// What was open at the start, and the most since.
     pub(super) initial: Work,
     pub(super) peak: Work,
+    /// Whether a call has found no room. Only then is there a reason to grow.
     pub(super) was_full: bool,
     pub(super) rejected_count: usize,
     /// Whether calls ended after their deadline that would have been in time with a short queue.
     pub(super) has_late_calls: bool,
+}
+
+impl Round {
+    pub(super) fn new(started_at: Time, open: Work, completed_before: Work) -> Self {
+        let rate_start = (started_at, completed_before);
+        Self { started_at, rate_start, initial: open, peak: open, ..Self::default() }
+    }
 }
 
 #[derive(Debug, Default)]

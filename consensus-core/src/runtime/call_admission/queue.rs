@@ -15,7 +15,7 @@ use alloc::{
     sync::Arc,
     vec::Vec,
 };
-use core::{mem, sync::atomic::AtomicUsize, time::Duration};
+use core::{mem, time::Duration};
 
 /// The waiting calls are searched for late ones at most this often.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -31,7 +31,7 @@ struct HeldCall {
 
 #[derive(Debug, Default)]
 pub(in crate::runtime) struct CallQueue {
-    pub(super) window: Window,
+    pub(in crate::runtime) window: Window,
     /// The shares of the open calls, by the slot of their ID.
     charges: Vec<Option<Charge>>,
     /// The waiting calls of each source, oldest first. No queue is empty.
@@ -55,8 +55,8 @@ pub(in crate::runtime) struct CallQueue {
 }
 
 impl CallQueue {
-    pub(super) fn new(busy_count: Arc<AtomicUsize>) -> Self {
-        Self { window: Window::new(busy_count), ..Self::default() }
+    pub(super) fn new(busy_windows: Arc<()>) -> Self {
+        Self { window: Window::new(busy_windows), ..Self::default() }
     }
 
     pub(in crate::runtime) const fn held_count(&self) -> usize {
@@ -80,20 +80,6 @@ impl CallQueue {
                 .is_some_and(|held| self.window.has_room(held.call.call.body.len(), held.deadline))
     }
 
-    pub(in crate::runtime) const fn has_open_calls(&self) -> bool {
-        !self.window.is_empty()
-    }
-
-    /// Begins a batch of new calls. `round_trip` is the longest to a peer, and `write_time` that of the disk.
-    #[inline]
-    pub(in crate::runtime) fn on_batch_started(
-        &mut self,
-        round_trip: Duration,
-        write_time: Duration,
-    ) {
-        self.window.fit_path(round_trip, write_time);
-    }
-
     /// Judges a new call. One that finds room is admitted however late it is, so a wrong
     /// estimate costs an unloaded node nothing.
     #[inline]
@@ -107,10 +93,9 @@ impl CallQueue {
         let has_room = self.held_count == 0 && self.window.has_room(body_bytes, deadline)
             || self.window.has_room_beside_larger_calls(body_bytes);
         if !has_room {
-            self.window.on_full();
+            self.window.round.was_full = true;
             if timeout < self.window.time_needed() {
-                self.window.on_rejected(1);
-                self.window.on_missed(timeout);
+                self.window.round.rejected_count += 1;
                 return Verdict::Reject;
             }
             // As in FQ-CoDel, a source without a queue goes first. It does not wait for a drain either.
@@ -144,17 +129,12 @@ impl CallQueue {
         }
         if self.burst.0 != now {
             self.burst = (now, self.window.open);
-            // A turn ends with its burst, or a source with stuck calls would get all later room.
-            if self.turn.calls > 0.0 {
-                self.previous_turn = mem::take(&mut self.turn);
-                self.turns.rotate_left(1);
-            }
         } else if let Some(gap) = self.window.gap_after_burst(self.burst.1) {
             self.paused_until = Some(now + gap);
             return None;
         }
-        self.window.on_full();
-        let source = self.turns.pop_front()?;
+        self.window.round.was_full = true;
+        let source = *self.turns.front()?;
         let source_count = self.queues.len();
         let queue = self.queues.get_mut(&source)?;
         // In a queue that is far too long, the oldest call is always about to expire, and any delay would
@@ -168,16 +148,14 @@ impl CallQueue {
             if is_too_long { queue.pop_back()? } else { queue.pop_front()? };
         self.window.note_timeout(deadline.since(arrived_at));
         self.turn = self.turn + Work::of_call(call.call.body.len());
-        let has_more_calls = !queue.is_empty();
-        if has_more_calls && !self.is_turn_over() {
-            self.turns.push_front(source);
-        } else {
+        let was_last_call = queue.is_empty();
+        if was_last_call || self.is_turn_over() {
             self.previous_turn = mem::take(&mut self.turn);
-            if has_more_calls {
-                self.turns.push_back(source);
-            } else {
-                self.queues.remove(&source);
-            }
+            self.turns.rotate_left(1);
+        }
+        if was_last_call {
+            self.turns.pop_back();
+            self.queues.remove(&source);
         }
         self.held_count -= 1;
         self.held_bytes -= call.call.body.len();
@@ -196,10 +174,8 @@ impl CallQueue {
 
     /// When [`expire`](Self::expire) next has something to do.
     pub(in crate::runtime) fn next_wake(&self) -> Option<Time> {
-        (self.held_count > 0).then(|| {
-            let wake = self.next_expiry().min(self.window.stalls_at());
-            self.paused_until.map_or(wake, |until| until.min(wake))
-        })
+        let wake = (self.held_count > 0).then(|| self.next_expiry().min(self.window.stalls_at()));
+        wake.map(|at| self.paused_until.map_or(at, |until| until.min(at)))
     }
 
     fn next_expiry(&self) -> Time {
@@ -213,9 +189,7 @@ impl CallQueue {
     /// would serve a call in time, the limit must not make it fail.
     pub(in crate::runtime) fn expire(&mut self, now: Time) -> (Vec<QueuedCall>, Vec<CallId>) {
         self.paused_until.take_if(|until| *until <= now);
-        if self.window.stalls_at() <= now {
-            self.window.on_stalled(now);
-        }
+        self.window.check_for_stall(now);
         if now < self.next_expiry() {
             return Default::default();
         }
@@ -231,44 +205,34 @@ impl CallQueue {
             });
         }
         let late_ids = self.remove_held(|_, deadline| deadline <= finishes_at);
-        self.window.on_rejected(late_ids.len());
+        self.window.round.rejected_count += late_ids.len();
         (due_calls, late_ids)
     }
 
     /// Removes and returns the waiting calls that `should_remove` selects by ID and deadline.
     pub(in crate::runtime) fn remove_held(
         &mut self,
-        mut should_remove: impl FnMut(CallId, Time) -> bool,
+        should_remove: impl Fn(CallId, Time) -> bool,
     ) -> Vec<CallId> {
         let calls = self.remove_calls(|held| should_remove(held.call.call.id, held.deadline));
         calls.iter().map(|removed| removed.call.id).collect()
     }
 
-    fn remove_calls(
-        &mut self,
-        mut should_remove: impl FnMut(&HeldCall) -> bool,
-    ) -> Vec<QueuedCall> {
+    fn remove_calls(&mut self, should_remove: impl Fn(&HeldCall) -> bool) -> Vec<QueuedCall> {
         let mut removed_calls = Vec::new();
-        self.earliest_deadline = Time::from_nanos(u64::MAX);
         // In the order of the turns: the values of the sources differ between replays of a seed.
-        self.turns.retain(|source| {
-            let Some(queue) = self.queues.get_mut(source) else {
-                return false;
-            };
-            for _ in 0..queue.len() {
-                let Some(held) = queue.pop_front() else { break };
-                if should_remove(&held) {
-                    self.held_bytes -= held.call.call.body.len();
-                    removed_calls.push(held.call);
-                } else {
-                    self.earliest_deadline = self.earliest_deadline.min(held.deadline);
-                    queue.push_back(held);
-                }
-            }
-            !queue.is_empty()
-        });
+        for source in &self.turns {
+            let queue = self.queues.entry(*source).or_default();
+            let removed: VecDeque<_>;
+            (removed, *queue) = mem::take(queue).into_iter().partition(&should_remove);
+            removed_calls.extend(removed.into_iter().map(|held| held.call));
+        }
         self.queues.retain(|_, queue| !queue.is_empty());
+        self.turns.retain(|source| self.queues.contains_key(source));
+        let deadlines = self.queues.values().flatten().map(|held| held.deadline);
+        self.earliest_deadline = deadlines.min().unwrap_or(Time::from_nanos(u64::MAX));
         self.held_count -= removed_calls.len();
+        self.held_bytes -= removed_calls.iter().map(|held| held.call.body.len()).sum::<usize>();
         removed_calls
     }
 
@@ -302,10 +266,7 @@ impl CallQueue {
     ) -> Option<Time> {
         self.overtaking_call.take_if(|call| *call == id);
         let charge = self.charges.get_mut(slot_index(id) as usize)?.take()?;
-        match has_result {
-            true => self.window.complete(now, charge),
-            false => self.window.release(now, charge),
-        }
+        self.window.release(now, charge, has_result);
         Some(charge.deadline)
     }
 

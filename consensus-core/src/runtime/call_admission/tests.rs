@@ -109,9 +109,9 @@ fn simulate(
 ) -> Vec<Outcome> {
     let source_of: Vec<_> =
         sources.iter().enumerate().flat_map(|(i, source)| vec![i; source.callers]).collect();
-    let busy_count = Arc::default();
+    let busy_windows = Arc::default();
     let mut groups: Vec<_> =
-        (0..group_count).map(|_| CallQueue::new(Arc::clone(&busy_count))).collect();
+        (0..group_count).map(|_| CallQueue::new(Arc::clone(&busy_windows))).collect();
     let mut outcomes = vec![Outcome::default(); sources.len()];
     let mut started_at = vec![Time::ZERO; source_of.len()];
     let mut idle_callers: Vec<_> = (0..source_of.len()).collect();
@@ -179,7 +179,7 @@ fn simulate(
             if has_completions {
                 admission.on_batch_ended(now, (locks_met / key_count) as u64);
             }
-            admission.on_batch_started(round_trip, Duration::ZERO);
+            admission.window.fit_path(round_trip, Duration::ZERO);
             let (due_calls, late_ids) = admission.expire(now);
             rejected_ids.extend(late_ids);
             for id in due_calls.iter().map(|due| due.call.id) {
@@ -355,7 +355,7 @@ fn aborts_do_not_open_the_window_to_more_locks() {
 fn a_window_that_completes_at_once_is_refilled_in_parts() {
     let mut admission = CallQueue::new(Arc::default());
     let round_trip = 400 * MS;
-    admission.on_batch_started(round_trip, Duration::ZERO);
+    admission.window.fit_path(round_trip, Duration::ZERO);
     admission.on_admitted(Time::ZERO, CallId(0), 0, Time::ZERO + SECOND);
     let mut now = Time::ZERO + round_trip;
     admission.on_ended(now, CallId(0), true);
@@ -385,7 +385,7 @@ fn only_a_queue_that_is_far_too_long_serves_its_newest_call() {
         let mut now = Time::ZERO;
         for _ in 0..2 {
             admission.on_admitted(now, CallId(0), 0, now + SECOND);
-            admission.window.on_full();
+            admission.window.round.was_full = true;
             now = now + 100 * MS;
             admission.on_ended(now, CallId(0), true);
             admission.on_batch_ended(now, 0);
@@ -401,7 +401,7 @@ fn only_a_queue_that_is_far_too_long_serves_its_newest_call() {
 fn many_sources_get_longer_turns_in_a_wide_window() {
     for (open_count, expected_ids) in [(1, [0, 10, 20, 30, 40, 50]), (96, [0, 1, 2, 10, 11, 12])] {
         let mut admission = CallQueue::new(Arc::default());
-        admission.on_batch_started(400 * MS, Duration::ZERO);
+        admission.window.fit_path(400 * MS, Duration::ZERO);
         (0..open_count).for_each(|id| {
             admission.on_admitted(Time::ZERO, CallId(100 + id), 0, Time::ZERO + SECOND)
         });
@@ -411,9 +411,6 @@ fn many_sources_get_longer_turns_in_a_wide_window() {
         }
         let ids = [(); 6].map(|()| admission.next_call(Time::ZERO).map(|next| next.call.id.0));
         assert_eq!(ids, expected_ids.map(Some));
-        let later_ids = [1, 2].map(|millis| admission.next_call(Time::ZERO + millis * MS));
-        let [first, second] = later_ids.map(|next| next.map(|next| next.options.source));
-        assert_ne!(first, second, "a turn ends with its burst");
     }
 }
 

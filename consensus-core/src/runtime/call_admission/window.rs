@@ -15,12 +15,8 @@ use super::{
     work::Work,
 };
 use crate::Time;
-use alloc::sync::Arc;
-use core::{
-    mem,
-    sync::atomic::{AtomicUsize, Ordering::Relaxed},
-    time::Duration,
-};
+use alloc::sync::{Arc, Weak};
+use core::{mem, time::Duration};
 
 /// Up to this much, nothing is held back, unless the calls are [slow](Window::minimum).
 const LIMIT_MIN: Work = Work { calls: 128.0, bytes: 32_768.0 };
@@ -56,9 +52,9 @@ enum Phase {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Window {
+pub(in crate::runtime) struct Window {
     path: Path,
-    round: Round,
+    pub(super) round: Round,
     phase: Phase,
     /// Applies where it exceeds the [minimum](Self::minimum).
     limit: Work,
@@ -70,22 +66,21 @@ pub(super) struct Window {
     has_been_late: bool,
     /// Whether the latency has risen under load since the window was last idle.
     has_seen_queue: bool,
-    /// The number of windows of this host and kind that have open calls.
-    busy_count: Arc<AtomicUsize>,
+    /// This kind's part of [`BusyWindows`](super::BusyWindows), and this window's reference to it.
+    busy_windows: Arc<()>,
+    busy_mark: Option<Weak<()>>,
     pub(super) open: Work,
     /// The total since the start.
     completed: Work,
     /// When a call was last admitted or ended.
     last_progress_at: Time,
     last_result_at: Option<Time>,
-    may_exceed_limit: bool,
+    is_stalled: bool,
 }
 
 impl Window {
-    pub(super) fn new(busy_count: Arc<AtomicUsize>) -> Self {
-        let mut window = Self::default();
-        (window.allowed_latency, window.busy_count) = (ROUND_MIN, busy_count);
-        window
+    pub(super) fn new(busy_windows: Arc<()>) -> Self {
+        Self { allowed_latency: ROUND_MIN, busy_windows, ..Self::default() }
     }
 
     /// Whether a call of this size and deadline may be admitted.
@@ -101,7 +96,7 @@ impl Window {
         // Small calls do not take the places of the few large ones that are always admitted.
         let large_calls = || Work::of_call(body_bytes) * self.calls_min();
         self.open.is_below(limit)
-            || self.may_exceed_limit
+            || self.is_stalled
             || self.open.is_below(limit.max(self.minimum()).max(large_calls()))
             || self.open.calls < self.calls_min()
     }
@@ -117,7 +112,7 @@ impl Window {
     /// The groups of a host share their links and their disk, so a minimum for each would add up to a
     /// long queue.
     fn sharer_count(&self) -> usize {
-        self.busy_count.load(Relaxed).max(1)
+        Arc::weak_count(&self.busy_windows).max(1)
     }
 
     fn calls_min(&self) -> f64 {
@@ -142,7 +137,7 @@ impl Window {
         work.calls > self.calls_min() + 1.0 && !work.is_below(self.minimum() * 1.5)
     }
 
-    pub(super) const fn is_empty(&self) -> bool {
+    pub(in crate::runtime) const fn is_empty(&self) -> bool {
         self.open.calls == 0.0
     }
 
@@ -198,61 +193,41 @@ impl Window {
         self.path.timeout = if mean.is_zero() { timeout } else { (mean * 15 + timeout) / 16 };
     }
 
-    /// Notes that a call has found no room. Only then is there a reason to grow.
-    pub(super) const fn on_full(&mut self) {
-        self.round.was_full = true;
-    }
-
-    pub(super) const fn on_rejected(&mut self, count: usize) {
-        self.round.rejected_count += count;
-    }
-
     pub(super) fn admit(&mut self, now: Time, work: Work, deadline: Time) -> Charge {
         if self.is_idle(now) {
             (self.phase, self.has_seen_queue) = (Phase::Lenient, false);
             // An idle time would lower the measured rate.
-            self.round = Round { started_at: now, ..Round::default() };
+            self.round = Round::new(now, self.open, self.completed);
         }
-        if self.is_empty() {
-            self.busy_count.fetch_add(1, Relaxed);
-        }
+        self.busy_mark.get_or_insert_with(|| Arc::downgrade(&self.busy_windows));
         self.open = self.open + work;
         self.round.peak = self.round.peak.max(self.open);
-        self.may_exceed_limit = false;
-        self.last_progress_at = now;
+        (self.last_progress_at, self.is_stalled) = (now, false);
         Charge { admitted_at: now, deadline, work, completed_before: self.completed }
     }
 
-    /// Notes a call for which `time` was too short. Returns whether a short queue would clearly have saved it.
-    pub(super) fn on_missed(&mut self, time: Duration) -> bool {
-        let is_avoidable = time >= self.allowed_latency * 3 / 2;
-        if is_avoidable && self.is_lenient() {
-            self.phase = Phase::Probing;
+    /// Frees the share of a call that has ended. Without a result, it says nothing about the rate.
+    pub(super) fn release(&mut self, now: Time, charge: Charge, has_result: bool) {
+        let Charge { admitted_at, deadline, work, completed_before } = charge;
+        let timeout = deadline.since(admitted_at);
+        // The call is late, and a short queue would clearly have saved it.
+        if deadline < now && timeout >= self.allowed_latency * 3 / 2 {
+            self.round.has_late_calls = true;
+            if self.is_lenient() {
+                self.phase = Phase::Probing;
+            }
         }
-        is_avoidable
-    }
-
-    /// Frees the share of a call that ended without a result, and so says nothing about the rate.
-    pub(super) fn release(&mut self, now: Time, charge: Charge) {
-        if charge.deadline < now {
-            self.round.has_late_calls |= self.on_missed(charge.deadline.since(charge.admitted_at));
-        }
-        self.open = self.open - charge.work;
-        if self.is_empty() {
-            self.busy_count.fetch_sub(1, Relaxed);
-        }
+        self.open = self.open - work;
+        self.busy_mark.take_if(|_| self.open.calls == 0.0);
         self.last_progress_at = now;
-    }
-
-    pub(super) fn complete(&mut self, now: Time, charge: Charge) {
-        self.release(now, charge);
-        let Charge { admitted_at, work, .. } = charge;
+        if !has_result {
+            return;
+        }
         self.completed = self.completed + work;
-        let round = &mut self.round;
-        round.completed = round.completed + work;
-        round.timeout.add(charge.deadline.since(admitted_at));
-        if round.oldest_call.is_none_or(|(oldest_at, _)| admitted_at < oldest_at) {
-            round.oldest_call = Some((admitted_at, charge.completed_before));
+        self.round.completed = self.round.completed + work;
+        self.round.timeout.add(timeout);
+        if admitted_at < self.round.rate_start.0 {
+            self.round.rate_start = (admitted_at, completed_before);
         }
         self.last_result_at = Some(now);
         // Growing only between rounds would take long: double, like TCP's slow start.
@@ -277,10 +252,11 @@ impl Window {
         !self.has_seen_queue && latency <= self.path.lowest_latency.get() * 9 / 8
     }
 
-    /// Raises the limit of a window that has measured nothing, such as that of a new leader. A long
-    /// path holds more calls without a queue, and a window takes longer to grow on it.
-    pub(super) fn fit_path(&mut self, round_trip: Duration, write_time: Duration) {
+    /// Notes the longest round trip to a peer, and the write time of the disk.
+    #[inline]
+    pub(in crate::runtime) fn fit_path(&mut self, round_trip: Duration, write_time: Duration) {
         (self.path.round_trip, self.path.write_time) = (round_trip + write_time, write_time);
+        // A new leader has measured nothing. A long path holds more calls, and its window grows slowly.
         if self.path.rate.calls == 0.0 && round_trip >= LATENCY_ALLOWED_MIN {
             let factor = (round_trip.as_nanos() / LATENCY_ALLOWED_MIN.as_nanos()) as f64;
             self.limit = self.limit.max(LIMIT_MIN * (factor / self.sharer_count() as f64));
@@ -297,20 +273,23 @@ impl Window {
 
     /// Reconsiders the limit if a round is over. Takes the number of `held` calls, and the total of `conflicts`.
     pub(super) fn adjust(&mut self, now: Time, held: usize, conflicts: u64) {
-        if !self.is_round_over(now, held == 0 && self.is_empty())
-            || self.path.has_only_aborts(&self.round, conflicts)
-        {
+        // A round waits for the slower calls, unless there are none.
+        let has_calls = held > 0 || !self.is_empty();
+        let length = if has_calls { self.allowed_latency.max(ROUND_MIN) } else { ROUND_MIN };
+        let elapsed = now.since(self.round.started_at);
+        let is_over = elapsed >= length && self.round.completed.calls > 0.0;
+        if !is_over || self.path.has_only_aborts(&self.round, conflicts) {
             return;
         }
-        let round = mem::take(&mut self.round);
-        (self.round.started_at, self.round.initial, self.round.peak) = (now, self.open, self.open);
-        let rate = self.rate_of(&round, now);
+        let round = mem::replace(&mut self.round, Round::new(now, self.open, self.completed));
+        let (since, completed_before) = round.rate_start;
+        let rate = (self.completed - completed_before) * now.since(since).as_secs_f64().recip();
         self.path.end_round(&round, rate, conflicts);
         // The calls from before a drain say nothing about its effect.
         if round.slow.count == 0 && round.drained.count > 0 {
             return;
         }
-        let (previous_latency, elapsed) = (self.path.latency, now.since(round.started_at));
+        let previous_latency = self.path.latency;
         self.measure_latency(now, &round);
         let (latency, allowed_latency) = (self.path.latency, self.allowed_latency);
         if latency > allowed_latency {
@@ -351,28 +330,13 @@ impl Window {
         // A lenient window may not have measured all its capacity yet, so it waits for a rejection.
         let exceeds_capacity = demand > fitting && (rejected > 0.0 || !self.is_lenient());
         self.is_overloaded = round.has_late_calls || exceeds_capacity;
-        // A burst that has just arrived and has found room is not the cause of the conflicts.
+        // Only a large queue is cut on suspicion. The rate of a few calls falls whenever another kind of call
+        // takes its share. A burst that has just arrived and has found room has caused no conflicts.
         let is_crowded = demand.min(round.initial.calls + held as f64) > LIMIT_MIN.calls;
         let is_still_full = round.was_full && !self.is_lenient();
         let has_reason =
-            self.is_overloaded || will_be_late || self.path.has_conflicts && is_crowded;
+            self.is_overloaded || is_crowded && (will_be_late || self.path.has_conflicts);
         self.phase = if has_reason || is_still_full { Phase::Probing } else { Phase::Lenient };
-    }
-
-    fn is_round_over(&self, now: Time, is_idle: bool) -> bool {
-        // A round waits for the slower calls, unless there are none.
-        let length = if is_idle { ROUND_MIN } else { self.allowed_latency.max(ROUND_MIN) };
-        now.since(self.round.started_at) >= length && self.round.completed.calls > 0.0
-    }
-
-    /// Calls that complete together were worked on before their round began. So the rate is measured
-    /// over the life of the oldest call, as in BBR.
-    fn rate_of(&self, round: &Round, now: Time) -> Work {
-        let (since, work) = match round.oldest_call {
-            Some((at, before)) if at < round.started_at => (at, self.completed - before),
-            _ => (round.started_at, round.completed),
-        };
-        work * now.since(since).as_secs_f64().recip()
     }
 
     /// Takes the latency from `round`, and the base too if the round had no queue of this window.
@@ -434,23 +398,15 @@ impl Window {
         }
     }
 
-    /// When the open calls count as stuck. They may all wait for one shard or lock that other calls
-    /// do not need.
+    /// When the open calls count as stuck. They may all wait for one shard or lock that others do not need.
     pub(super) fn stalls_at(&self) -> Time {
         self.last_progress_at + 2 * self.allowed_latency
     }
 
-    /// Makes room for one more call. If that is prompt, the window grows from there.
-    pub(super) const fn on_stalled(&mut self, now: Time) {
-        self.may_exceed_limit = true;
-        self.last_progress_at = now;
-    }
-}
-
-impl Drop for Window {
-    fn drop(&mut self) {
-        if !self.is_empty() {
-            self.busy_count.fetch_sub(1, Relaxed);
+    /// A stall makes room for one more call. If that is prompt, the window grows from there.
+    pub(super) fn check_for_stall(&mut self, now: Time) {
+        if self.stalls_at() <= now {
+            (self.last_progress_at, self.is_stalled) = (now, true);
         }
     }
 }

@@ -310,7 +310,7 @@ const SPENT_TIMEOUT_SEED: u64 = 1_001;
 const UNEVEN_UPLINK_SEED: u64 = 171_094;
 const PROMPT_ABORTS_SEED: u64 = 210_002;
 const UNDONE_CUT_SEED: u64 = 210_087;
-const OVERTAKING_ABORTS_SEED: u64 = 230_198;
+const OVERTAKING_ABORTS_SEEDS: [u64; 2] = [230_198, 420_047];
 const FLOODED_LINK_SEEDS: [u64; 2] = [230_037, 170_317];
 const STALE_CLIENT_QUEUE_SEED: u64 = 210_157;
 const IDLE_LONG_LINK_SEEDS: [u64; 3] = [270_002, 290_145, 290_018];
@@ -397,7 +397,11 @@ fn threephase_survives_overload() {
     survives_overload::<ThreePhase>(
         options,
         false,
-        &[SPENT_TIMEOUT_SEED, PROMPT_ABORTS_SEED, OVERTAKING_ABORTS_SEED, JUMBO_BURST_SEEDS[0]],
+        &[
+            &[SPENT_TIMEOUT_SEED, PROMPT_ABORTS_SEED, JUMBO_BURST_SEEDS[0]][..],
+            &OVERTAKING_ABORTS_SEEDS,
+        ]
+        .concat(),
     );
 }
 
