@@ -377,11 +377,15 @@ impl ClientConnection {
 
     /// Lets QUIC buffer only what it can send in about two round trips and one batch, which leaves its
     /// congestion window room to double. On a slow link, fixed sizes would hold seconds of expired calls.
+    /// A link with a queue is already full, so its window needs less room. Half remains, because the
+    /// delay may be that of a longer route.
     fn fit_send_window(&self, bytes_max: u64) {
         let window = acknowledged::validated_window(&self.connection);
-        let batch_bytes = window.min(BATCH_BYTES_MAX);
+        let spare_share = acknowledged::unqueued_share(&self.connection).max(0.5);
+        let spare_bytes = (window as f64 * spare_share) as u64;
+        let batch_bytes = spare_bytes.min(BATCH_BYTES_MAX);
         self.batch_bytes.store(batch_bytes, Relaxed);
-        self.connection.set_send_window(bytes_max.min(2 * window + batch_bytes));
+        self.connection.set_send_window(bytes_max.min(window + spare_bytes + batch_bytes));
     }
 
     /// Writes the requests that callers have left to this task, until the stream is gone.

@@ -69,6 +69,12 @@ pub(crate) fn validated_window(connection: &Connection) -> u64 {
     controller.inner.window().min(controller.delivery.most_bytes.max(controller.assumed_bytes()))
 }
 
+/// The share of the round trip that is not spent in a queue. It is 1 for queues of up to [`ASSUMED_ROUND`].
+pub(crate) fn unqueued_share(connection: &Connection) -> f64 {
+    let unqueued = controller_of(connection).shortest_round_trip + ASSUMED_ROUND;
+    unqueued.div_duration_f64(connection.rtt()).min(1.0)
+}
+
 /// The time that the latest acknowledged packet has spent in queues, and when the acknowledgement arrived.
 /// `None` unless the queue is new.
 pub(super) fn sudden_queue_delay(connection: &Connection) -> Option<(Duration, Instant)> {

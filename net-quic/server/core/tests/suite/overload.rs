@@ -299,7 +299,8 @@ async fn overload(
 /// that pass for capacity, that undo a cut, and that pass for a fast path; a link that fills within
 /// one timeout, at once or in many small losses; a client that sends only calls that are about to expire;
 /// drains that leave a long link idle; bursts of jumbo packets that overflow a queue; a queue of session
-/// openings that passes for a slow path; a drain that is undone although it has lost no rate.
+/// openings that passes for a slow path; a drain that is undone although it has lost no rate;
+/// a client whose send buffer multiplies the queue of its link.
 const THIN_CLIENT_LINK_SEED: u64 = 11;
 const SHARED_QUEUE_SEED: u64 = 4;
 const DROPPING_LINK_SEED: u64 = 12;
@@ -316,6 +317,7 @@ const STALE_CLIENT_QUEUE_SEED: u64 = 210_157;
 const IDLE_LONG_LINK_SEEDS: [u64; 3] = [270_002, 290_145, 290_018];
 const JUMBO_BURST_SEEDS: [u64; 2] = [190_006, 290_104];
 const QUEUED_SESSIONS_SEED: u64 = 330_000;
+const SEND_BUFFER_SEED: u64 = 440_040;
 const RESTORED_QUEUE_SEED: u64 = 330_181;
 /// This seed, and every eighth after it, has an application that takes 10 to 100 ms per call.
 const SLOW_APPLICATION_SEED: u64 = 5;
@@ -427,8 +429,11 @@ fn groups_survive_overload() {
     survives_overload::<Raft>(
         |_| raft::Options::default(),
         true,
-        &[&[SHARED_QUEUE_SEED, LONG_THIN_LINK_SEED, JUMBO_BURST_SEEDS[1]][..], &FLOODED_LINK_SEEDS]
-            .concat(),
+        &[
+            &[SHARED_QUEUE_SEED, LONG_THIN_LINK_SEED, JUMBO_BURST_SEEDS[1], SEND_BUFFER_SEED][..],
+            &FLOODED_LINK_SEEDS,
+        ]
+        .concat(),
     );
 }
 
