@@ -125,7 +125,9 @@ impl Algorithm for ThreePhase {
         let may_scale =
             options.mode == Mode::Quorum && timeouts_of(options) == timeouts_of(&defaults);
         let round_trip_max_by_bound = options.bound.saturating_mul(8) / 5;
-        let round_trip_max_by_votes = options.votes.saturating_mul(4) / 5;
+        // The work is sent only once, so the wait should cover the transport's repair of a lost packet.
+        let round_trip_max_by_votes =
+            if may_scale { options.votes / 3 } else { options.votes.saturating_mul(4) / 5 };
         let timeouts = match round_trip_max_by_bound <= round_trip_max_by_votes {
             true => Timeouts::fixed("bound", options.bound, round_trip_max_by_bound),
             false => Timeouts::fixed("votes", options.votes, round_trip_max_by_votes),
