@@ -42,8 +42,8 @@ impl<A: Algorithm> ServiceRunner<A> {
         let queue = &mut self.admission[queue_index];
         if verdict == Verdict::Reject {
             self.counters.refused_late.add(1);
-        } else if !is_full || !queue.holds_calls_of(queued_call.options.source) {
-            // Each source keeps one place, so that the others cannot lock it out.
+        } else if !is_full || !queue.holds_calls_like(&queued_call) {
+            // Each flow keeps one place, so that the others cannot lock it out.
             return queue.hold(now, queued_call, deadline);
         }
         self.counters.refused_busy.add_shared(1);

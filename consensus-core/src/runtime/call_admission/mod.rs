@@ -8,7 +8,7 @@
 //! |---|---|
 //! | [`path`] | How fast are calls completed, and how long does one take without a queue? |
 //! | [`window`] | How many calls, and how many bytes, may be open? |
-//! | [`queue`] | Which waiting call is next? The sources of calls take turns, so a busy client delays only itself. |
+//! | [`queue`] | Which waiting call is next? Sources take turns, and so do sizes, so a busy client or an import delays only itself. |
 //!
 //! # Example
 //!

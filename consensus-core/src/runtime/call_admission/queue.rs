@@ -22,6 +22,13 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
 /// The number of open calls divided by this limits the calls of one turn. Each turn admits one or more.
 const TURNS_PER_WINDOW_MIN: usize = 32;
 
+/// A source, and a range of sizes. A client's small calls do not queue behind its own large ones.
+type Flow = (u64, u32);
+
+fn flow_of(call: &QueuedCall) -> Flow {
+    (call.options.source, (Work::of_call(call.call.body.len()).cost() as u64).ilog(8))
+}
+
 #[derive(Debug)]
 struct HeldCall {
     call: QueuedCall,
@@ -29,22 +36,29 @@ struct HeldCall {
     deadline: Time,
 }
 
+impl HeldCall {
+    /// When half of the timeout has passed.
+    fn halftime(&self) -> Time {
+        self.arrived_at + self.deadline.since(self.arrived_at) / 2
+    }
+}
+
 #[derive(Debug, Default)]
 pub(in crate::runtime) struct CallQueue {
     pub(in crate::runtime) window: Window,
     /// The shares of the open calls, by the slot of their ID.
     charges: Vec<Option<Charge>>,
-    /// The waiting calls of each source, oldest first. No queue is empty.
-    queues: BTreeMap<u64, VecDeque<HeldCall>>,
+    /// The waiting calls of each flow, oldest first. No queue is empty.
+    queues: BTreeMap<Flow, VecDeque<HeldCall>>,
     /// The keys of `queues`, in the order of their turns.
-    turns: VecDeque<u64>,
+    turns: VecDeque<Flow>,
     /// The work admitted in the current turn, and in the one before.
     turn: Work,
     previous_turn: Work,
     held_count: usize,
     held_bytes: usize,
-    /// No waiting call has an earlier deadline.
-    earliest_deadline: Time,
+    /// No waiting call has an earlier [halftime](HeldCall::halftime).
+    earliest_halftime: Time,
     last_expiry_at: Time,
     /// The one open call that was admitted without room, ahead of the waiting calls.
     overtaking_call: Option<CallId>,
@@ -68,13 +82,13 @@ impl CallQueue {
         self.held_bytes
     }
 
-    pub(in crate::runtime) fn holds_calls_of(&self, source: u64) -> bool {
-        self.queues.contains_key(&source)
+    pub(in crate::runtime) fn holds_calls_like(&self, call: &QueuedCall) -> bool {
+        self.queues.contains_key(&flow_of(call))
     }
 
     /// Whether [`next_call`](Self::next_call) has a call.
     pub(in crate::runtime) fn has_next_call(&self) -> bool {
-        let oldest_call = self.turns.front().and_then(|source| self.queues.get(source)?.front());
+        let oldest_call = self.turns.front().and_then(|flow| self.queues.get(flow)?.front());
         self.paused_until.is_none()
             && oldest_call
                 .is_some_and(|held| self.window.has_room(held.call.call.body.len(), held.deadline))
@@ -98,9 +112,9 @@ impl CallQueue {
                 self.window.round.rejected_count += 1;
                 return Verdict::Reject;
             }
-            // As in FQ-CoDel, a source without a queue goes first. It does not wait for a drain either.
+            // As in FQ-CoDel, a flow without a queue goes first. It does not wait for a drain either.
             let may_overtake = self.held_count > 0 && self.overtaking_call.is_none();
-            if !may_overtake || self.holds_calls_of(call.options.source) {
+            if !may_overtake || self.holds_calls_like(call) {
                 return Verdict::Hold;
             }
         }
@@ -109,17 +123,18 @@ impl CallQueue {
     }
 
     pub(in crate::runtime) fn hold(&mut self, now: Time, call: QueuedCall, deadline: Time) {
-        if self.held_count == 0 || deadline < self.earliest_deadline {
-            self.earliest_deadline = deadline;
+        let (flow, body_bytes) = (flow_of(&call), call.call.body.len());
+        let held = HeldCall { call, arrived_at: now, deadline };
+        if self.held_count == 0 || held.halftime() < self.earliest_halftime {
+            self.earliest_halftime = held.halftime();
         }
         self.held_count += 1;
-        self.held_bytes += call.call.body.len();
-        let source = call.options.source;
-        let queue = self.queues.entry(source).or_default();
+        self.held_bytes += body_bytes;
+        let queue = self.queues.entry(flow).or_default();
         if queue.is_empty() {
-            self.turns.push_back(source);
+            self.turns.push_back(flow);
         }
-        queue.push_back(HeldCall { call, arrived_at: now, deadline });
+        queue.push_back(held);
     }
 
     /// Takes the waiting call whose turn it is, if the window has room.
@@ -134,14 +149,14 @@ impl CallQueue {
             return None;
         }
         self.window.round.was_full = true;
-        let source = *self.turns.front()?;
-        let source_count = self.queues.len();
-        let queue = self.queues.get_mut(&source)?;
+        let flow = *self.turns.front()?;
+        let flow_count = self.queues.len();
+        let queue = self.queues.get_mut(&flow)?;
         // In a queue that is far too long, the oldest call is always about to expire, and any delay would
         // waste it. The newest has time to spare.
         let wait_max = queue.back()?.deadline.since(now + self.window.time_needed());
-        // The sources take turns, so a short queue is served soon however long the others are.
-        let calls_ahead = self.held_count.min(queue.len() * source_count);
+        // The flows take turns, so a short queue is served soon however long the others are.
+        let calls_ahead = self.held_count.min(queue.len() * flow_count);
         let work_ahead = Work::of_call(self.held_bytes / self.held_count) * calls_ahead as f64;
         let is_too_long = self.window.takes_longer(work_ahead, wait_max * 3 / 2);
         let HeldCall { call, arrived_at, deadline } =
@@ -155,7 +170,7 @@ impl CallQueue {
         }
         if was_last_call {
             self.turns.pop_back();
-            self.queues.remove(&source);
+            self.queues.remove(&flow);
         }
         self.held_count -= 1;
         self.held_bytes -= call.call.body.len();
@@ -179,7 +194,9 @@ impl CallQueue {
     }
 
     fn next_expiry(&self) -> Time {
-        let expires_in = self.earliest_deadline.since(Time::ZERO + self.window.time_at_risk());
+        let latency = self.window.latency_without_limit(self.held_count).unwrap_or_default();
+        let lead = self.window.time_needed().max(latency / 2);
+        let expires_in = self.earliest_halftime.since(Time::ZERO + lead);
         (Time::ZERO + expires_in).max(self.last_expiry_at + EXPIRY_INTERVAL)
     }
 
@@ -197,11 +214,15 @@ impl CallQueue {
         let finishes_at = now + self.window.time_needed();
         let mut due_calls = Vec::new();
         if let Some(latency) = self.window.latency_without_limit(self.held_count) {
-            let at_risk_until = now + self.window.time_at_risk();
-            due_calls = self.remove_calls(|&HeldCall { arrived_at, deadline, .. }| {
-                let is_overtaken = now.since(arrived_at) >= latency && deadline <= at_risk_until;
-                (is_overtaken || deadline <= finishes_at)
-                    && now.max(arrived_at + latency) < deadline
+            let is_lenient = self.window.is_lenient();
+            due_calls = self.remove_calls(|held| {
+                let served_at = held.arrived_at + latency;
+                // A lenient window has a long queue of its own, so a call may use only half of its spare time here.
+                let is_overtaken = match is_lenient {
+                    true => held.halftime() <= now + latency / 2,
+                    false => held.halftime().max(served_at) <= now,
+                };
+                (is_overtaken || held.deadline <= finishes_at) && now.max(served_at) < held.deadline
             });
         }
         let late_ids = self.remove_held(|_, deadline| deadline <= finishes_at);
@@ -221,16 +242,16 @@ impl CallQueue {
     fn remove_calls(&mut self, should_remove: impl Fn(&HeldCall) -> bool) -> Vec<QueuedCall> {
         let mut removed_calls = Vec::new();
         // In the order of the turns: the values of the sources differ between replays of a seed.
-        for source in &self.turns {
-            let queue = self.queues.entry(*source).or_default();
+        for flow in &self.turns {
+            let queue = self.queues.entry(*flow).or_default();
             let removed: VecDeque<_>;
             (removed, *queue) = mem::take(queue).into_iter().partition(&should_remove);
             removed_calls.extend(removed.into_iter().map(|held| held.call));
         }
         self.queues.retain(|_, queue| !queue.is_empty());
-        self.turns.retain(|source| self.queues.contains_key(source));
-        let deadlines = self.queues.values().flatten().map(|held| held.deadline);
-        self.earliest_deadline = deadlines.min().unwrap_or(Time::from_nanos(u64::MAX));
+        self.turns.retain(|flow| self.queues.contains_key(flow));
+        let halftimes = self.queues.values().flatten().map(HeldCall::halftime);
+        self.earliest_halftime = halftimes.min().unwrap_or(Time::from_nanos(u64::MAX));
         self.held_count -= removed_calls.len();
         self.held_bytes -= removed_calls.iter().map(|held| held.call.body.len()).sum::<usize>();
         removed_calls

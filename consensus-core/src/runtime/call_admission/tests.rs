@@ -364,14 +364,14 @@ fn a_window_that_completes_at_once_is_refilled_in_parts() {
         admission.hold(now, queued_call(CallId(id), 0, Bytes::new()), now + 10 * SECOND);
     }
     let mut bursts = Vec::new();
-    for _ in 0..4 {
+    while bursts.len() < 4 {
         assert!(admission.expire(now).1.is_empty());
         let mut call_count = 0;
         while let Some(queued_call) = admission.next_call(now) {
             admission.on_admitted(now, queued_call.call.id, 4_000, now + SECOND);
             call_count += 1;
         }
-        bursts.push((now.since(Time::ZERO).as_millis(), call_count));
+        bursts.extend((call_count > 0).then_some((now.since(Time::ZERO).as_millis(), call_count)));
         now = admission.next_wake().expect("calls are waiting");
     }
     assert_eq!(bursts, [(400, 17), (450, 17), (500, 17), (550, 15)]);

@@ -141,7 +141,7 @@ impl Window {
         self.open.calls == 0.0
     }
 
-    const fn is_lenient(&self) -> bool {
+    pub(super) const fn is_lenient(&self) -> bool {
         matches!(self.phase, Phase::Lenient)
     }
 
@@ -166,11 +166,6 @@ impl Window {
         let latency_max = if self.is_draining() { self.allowed_latency } else { Duration::MAX };
         let latency = self.path.latency.min(latency_max);
         if latency.is_zero() { PROMPT_LATENCY } else { latency + reserve }
-    }
-
-    /// The time left from which a waiting call is at risk.
-    pub(super) fn time_at_risk(&self) -> Duration {
-        self.time_needed().max(self.path.timeout / 2)
     }
 
     /// How long a call may take if `held` more were open. `None` under overload, or without a measured rate.
