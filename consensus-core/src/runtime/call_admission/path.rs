@@ -10,7 +10,7 @@ use core::{mem, time::Duration};
 /// The latency that is allowed on any path. It fills any batch, and is far below the timeouts of
 /// callers, and below the 100 ms after which protocols resend.
 pub(super) const LATENCY_ALLOWED_MIN: Duration = Duration::from_millis(50);
-/// A shorter round would measure the rate of a single batch. This latency is allowed with any timeout.
+/// A shorter round would measure the rate of a single batch. This latency is allowed if the timeout is twice as long.
 pub(super) const ROUND_MIN: Duration = Duration::from_millis(100);
 /// A call that is faster has met no queue. It may also have missed the bottleneck, so it does not
 /// count in the latency.
@@ -133,7 +133,7 @@ impl Path {
     /// been fast lately may exceed it, or one on which a lost packet explains the latency.
     fn latency_max(&self) -> Duration {
         let fast_latency = self.lowest_latency.get() * 5 / 4 + self.round_trip;
-        (self.timeout / 3).max(fast_latency).max(ROUND_MIN)
+        (self.timeout / 3).max(fast_latency).max(ROUND_MIN.min(self.timeout / 2))
     }
 
     /// The latency that links and disks can explain: a transaction takes up to about eight steps.

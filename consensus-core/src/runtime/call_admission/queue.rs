@@ -94,8 +94,8 @@ impl CallQueue {
                 .is_some_and(|held| self.window.has_room(held.call.call.body.len(), held.deadline))
     }
 
-    /// Judges a new call. One that finds room is admitted however late it is, so a wrong
-    /// estimate costs an unloaded node nothing.
+    /// Judges a new call. Without overload, one that finds room is admitted however late it is,
+    /// so a wrong estimate costs nothing.
     #[inline]
     pub(in crate::runtime) fn judge(
         &mut self,
@@ -106,7 +106,7 @@ impl CallQueue {
         let (body_bytes, timeout) = (call.call.body.len(), deadline.since(now));
         let has_room = self.held_count == 0 && self.window.has_room(body_bytes, deadline)
             || self.window.has_room_beside_larger_calls(body_bytes);
-        if !has_room {
+        if !has_room || self.window.would_be_wasted(timeout) {
             self.window.round.was_full = true;
             if timeout < self.window.time_needed() {
                 self.window.round.rejected_count += 1;

@@ -168,6 +168,12 @@ impl Window {
         if latency.is_zero() { PROMPT_LATENCY } else { latency + reserve }
     }
 
+    /// Whether a call would be late, and take the place of another. An empty window measures again.
+    pub(super) fn would_be_wasted(&self, timeout: Duration) -> bool {
+        let latency = self.path.latency.min(self.allowed_latency);
+        self.is_overloaded && !self.is_empty() && timeout < latency * 5 / 4
+    }
+
     /// How long a call may take if `held` more were open. `None` under overload, or without a measured rate.
     pub(super) fn latency_without_limit(&self, held: usize) -> Option<Duration> {
         let seconds = (self.open.calls + held as f64) / self.path.rate.calls;

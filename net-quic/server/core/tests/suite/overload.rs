@@ -300,7 +300,8 @@ async fn overload(
 /// one timeout, at once or in many small losses; a client that sends only calls that are about to expire;
 /// drains that leave a long link idle; bursts of jumbo packets that overflow a queue; a queue of session
 /// openings that passes for a slow path; a drain that is undone although it has lost no rate;
-/// a client whose send buffer multiplies the queue of its link.
+/// a client whose send buffer is too small for a long link; calls that reach a slow
+/// application too late.
 const THIN_CLIENT_LINK_SEED: u64 = 11;
 const SHARED_QUEUE_SEED: u64 = 4;
 const DROPPING_LINK_SEED: u64 = 12;
@@ -317,7 +318,8 @@ const STALE_CLIENT_QUEUE_SEED: u64 = 210_157;
 const IDLE_LONG_LINK_SEEDS: [u64; 3] = [270_002, 290_145, 290_018];
 const JUMBO_BURST_SEEDS: [u64; 2] = [190_006, 290_104];
 const QUEUED_SESSIONS_SEED: u64 = 330_000;
-const SEND_BUFFER_SEED: u64 = 440_040;
+const SEND_BUFFER_SEED: u64 = 390_070;
+const LATE_ARRIVALS_SEEDS: [u64; 2] = [390_053, 390_085];
 const RESTORED_QUEUE_SEED: u64 = 330_181;
 /// This seed, and every eighth after it, has an application that takes 10 to 100 ms per call.
 const SLOW_APPLICATION_SEED: u64 = 5;
@@ -370,6 +372,7 @@ fn multipaxos_survives_overload() {
         DROPPING_LINK_SEED,
         MIXED_SIZES_SEED,
         FAST_SESSIONS_SEED,
+        LATE_ARRIVALS_SEEDS[0],
     ]);
 }
 
@@ -400,7 +403,7 @@ fn threephase_survives_overload() {
         options,
         false,
         &[
-            &[SPENT_TIMEOUT_SEED, PROMPT_ABORTS_SEED, JUMBO_BURST_SEEDS[0]][..],
+            &[SPENT_TIMEOUT_SEED, PROMPT_ABORTS_SEED, JUMBO_BURST_SEEDS[0], SEND_BUFFER_SEED][..],
             &OVERTAKING_ABORTS_SEEDS,
         ]
         .concat(),
@@ -410,7 +413,11 @@ fn threephase_survives_overload() {
 #[test]
 #[ignore = "long tier: too slow without optimization"]
 fn a_replicated_coordinator_survives_overload() {
-    survives_with_defaults::<OverRaft>(&[IDLE_LONG_LINK_SEEDS[1], RESTORED_QUEUE_SEED]);
+    survives_with_defaults::<OverRaft>(&[
+        IDLE_LONG_LINK_SEEDS[1],
+        RESTORED_QUEUE_SEED,
+        LATE_ARRIVALS_SEEDS[1],
+    ]);
 }
 
 #[test]
@@ -429,11 +436,8 @@ fn groups_survive_overload() {
     survives_overload::<Raft>(
         |_| raft::Options::default(),
         true,
-        &[
-            &[SHARED_QUEUE_SEED, LONG_THIN_LINK_SEED, JUMBO_BURST_SEEDS[1], SEND_BUFFER_SEED][..],
-            &FLOODED_LINK_SEEDS,
-        ]
-        .concat(),
+        &[&[SHARED_QUEUE_SEED, LONG_THIN_LINK_SEED, JUMBO_BURST_SEEDS[1]][..], &FLOODED_LINK_SEEDS]
+            .concat(),
     );
 }
 
