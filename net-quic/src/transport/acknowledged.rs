@@ -69,7 +69,8 @@ pub(crate) fn validated_window(connection: &Connection) -> u64 {
     controller.inner.window().min(controller.delivery.most_bytes.max(controller.assumed_bytes()))
 }
 
-/// The share of the round trip that is not spent in a long queue. One of up to a round trip and [`ASSUMED_ROUND`] is normal.
+/// The share of the round trip that is not spent in excess queueing. A queue of up to one round trip
+/// plus [`ASSUMED_ROUND`] is normal, and gives 1.
 pub(crate) fn unqueued_share(connection: &Connection) -> f64 {
     let unqueued = 2 * controller_of(connection).shortest_round_trip + ASSUMED_ROUND;
     unqueued.div_duration_f64(connection.rtt()).min(1.0)

@@ -22,7 +22,8 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
 /// The number of open calls divided by this limits the calls of one turn. Each turn admits one or more.
 const TURNS_PER_WINDOW_MIN: usize = 32;
 
-/// A source, and a range of sizes. A client's small calls do not queue behind its own large ones.
+/// A source and a size class, which spans a factor of eight. So a client's small calls do not queue
+/// behind its own large ones.
 type Flow = (u64, u32);
 
 fn flow_of(call: &QueuedCall) -> Flow {
@@ -95,7 +96,7 @@ impl CallQueue {
     }
 
     /// Judges a new call. Without overload, one that finds room is admitted however late it is,
-    /// so a wrong estimate costs nothing.
+    /// so a wrong estimate does not reject it.
     #[inline]
     pub(in crate::runtime) fn judge(
         &mut self,
