@@ -69,6 +69,8 @@ pub(super) enum ResendPolicy {
 /// How long an attempt lasts.
 #[derive(Clone, Copy)]
 pub(super) struct RouteTimeouts {
+    /// Both timeouts count from here.
+    pub(super) started_at: Instant,
     /// For a node that serves no call.
     pub(super) silent: Duration,
     /// For a node that serves other calls, where another attempt would only add to its load. The node
@@ -78,7 +80,7 @@ pub(super) struct RouteTimeouts {
 
 impl From<Duration> for RouteTimeouts {
     fn from(timeout: Duration) -> Self {
-        Self { silent: timeout, serving: timeout }
+        Self { started_at: Instant::now(), silent: timeout, serving: timeout }
     }
 }
 
@@ -353,7 +355,7 @@ impl Client {
         operation: &LeaderRequest,
         policy: ResendPolicy,
     ) -> Result<Answer, CallError> {
-        let now = Instant::now();
+        let now = timeouts.started_at;
         let deadlines = [timeouts.silent, timeouts.serving].map(|time| deadline::after(now, time));
         let node = self.first_target(policy).filter(|_| !timeouts.silent.is_zero());
         let known_epoch = self.leader.epoch();

@@ -315,7 +315,8 @@ impl Session {
         // Set while nodes reject the command itself, so that retrying cannot reveal its outcome.
         let mut is_permanently_rejected = false;
         loop {
-            let time_remaining = deadline.saturating_duration_since(Instant::now());
+            let started_at = Instant::now();
+            let time_remaining = deadline.saturating_duration_since(started_at);
             if time_remaining.is_zero() {
                 return Err(match (*outcome_unknown, is_permanently_rejected) {
                     // After `Unknown` the caller would retry forever. `SessionExpired` also says
@@ -354,10 +355,8 @@ impl Session {
                 _ => ResendPolicy::Never,
             };
             let serving = if self.attempt_timeout.is_some() { timeout } else { time_remaining };
-            let response = self
-                .client
-                .route(RouteTimeouts { silent: timeout, serving }, request, policy)
-                .await;
+            let timeouts = RouteTimeouts { started_at, silent: timeout, serving };
+            let response = self.client.route(timeouts, request, policy).await;
             let mut retry_delay = RETRY_DELAY;
             // Add jitter, so that clients that were rejected together do not retry together.
             let mut next_backoff = || {
