@@ -273,6 +273,7 @@ async fn serve<G: Gateway, R: Gateway>(
     // Requests read but not yet started: one read may yield more than the call limit allows.
     let mut requests = Vec::<AddressedRequest>::new().into_iter();
     let mut read_at = Instant::now();
+    let mut last_read_count = 0;
     let mut client_clock = ClientClock::default();
     let mut has_responded = false;
     loop {
@@ -365,8 +366,9 @@ async fn serve<G: Gateway, R: Gateway>(
                     return None;
                 }
             }
-            read_result = read_requests(&mut frames), if is_reading && has_room => match read_result {
+            read_result = read_requests(&mut frames, last_read_count), if is_reading && has_room => match read_result {
                 Ok(Some(new_requests)) => {
+                    last_read_count = new_requests.len();
                     requests = new_requests.into_iter();
                     read_at = Instant::now();
                     if is_between_calls {
@@ -598,6 +600,7 @@ async fn handle_operator_request(
 /// Returns all requests that have arrived, waiting for at least one. Cancel safe.
 async fn read_requests(
     frames: &mut FrameReader,
+    expected_count: usize,
 ) -> Result<Option<Vec<AddressedRequest>>, CloseReason> {
     loop {
         let mut requests = Vec::new();
@@ -606,6 +609,10 @@ async fn read_requests(
             let undecodable = |error: consensus_core::DecodeError| {
                 CloseReason::new(Counter::Undecodable, error.to_string())
             };
+            if requests.is_empty() {
+                // Growing in steps would copy each request of a large batch once more.
+                requests.reserve(expected_count);
+            }
             requests.push(request.map_err(undecodable)?);
         }
         if !requests.is_empty() {
