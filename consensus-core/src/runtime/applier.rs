@@ -36,7 +36,7 @@ use alloc::{
     string::String,
     vec::Vec,
 };
-use core::{any::Any, mem, task::Waker, time::Duration};
+use core::{any::Any, mem, task::Waker};
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::Arc,
@@ -59,6 +59,8 @@ pub(super) struct ServiceRunner<A: Algorithm> {
     open_call_count: usize,
     /// For writes, reads and the openings of sessions.
     admission: [CallQueue; 3],
+    /// If not, no call waits in `admission`.
+    may_hold_calls: bool,
     /// The latest call in each slot that has waited for a key, and its deadline.
     blocked_deadlines: BTreeMap<u32, (CallId, Time)>,
     calls: Arc<Calls>,
@@ -90,6 +92,7 @@ impl<A: Algorithm> ServiceRunner<A> {
             outbox: Outbox::default(),
             open_call_count: 0,
             admission: busy_windows.new_queues(),
+            may_hold_calls: false,
             blocked_deadlines: BTreeMap::new(),
             calls,
             queued_calls: VecDeque::new(),
@@ -109,7 +112,7 @@ impl<A: Algorithm> ServiceRunner<A> {
         }
         !self.queued_calls.is_empty()
             || !self.abandoned_calls.is_empty()
-            || self.admission.iter().any(CallQueue::has_next_call)
+            || self.may_hold_calls && self.admission.iter().any(CallQueue::has_next_call)
             || self.has_snapshot_reports()
     }
 
@@ -225,12 +228,11 @@ impl<A: Algorithm> ServiceRunner<A> {
         if !self.abandoned_calls.is_empty() {
             self.drop_abandoned_calls();
         }
-        let round_trip = Duration::from_nanos(self.counters.round_trip_ns.get());
-        let write_time = Duration::from_nanos(self.counters.write_time_ns.get());
-        for queue in &mut self.admission {
-            queue.window.fit_path(round_trip, write_time);
+        // Most batches have no calls, and the three queues would fill their caches for nothing.
+        if self.may_hold_calls || !self.queued_calls.is_empty() {
+            self.fit_admission();
         }
-        if self.held_count() > 0 {
+        if self.may_hold_calls {
             self.handle_held_calls(now);
         }
         for _ in 0..self.batch_calls_max {
@@ -252,7 +254,9 @@ impl<A: Algorithm> ServiceRunner<A> {
             }
         }
         self.counters.calls_open.set(self.open_call_count as u64);
-        self.counters.calls_held.set((self.held_count() + self.queued_calls.len()) as u64);
+        let held_count = if self.may_hold_calls { self.held_count() } else { 0 };
+        self.may_hold_calls = held_count > 0;
+        self.counters.calls_held.set((held_count + self.queued_calls.len()) as u64);
         let unsettled_count = self.service.unsettled();
         self.counters.unsettled.set(unsettled_count as u64);
     }
@@ -408,7 +412,8 @@ impl<A: Algorithm> ServiceRunner<A> {
     pub(super) fn next_wake(&self) -> Option<Time> {
         let commit_delay_end = self.calls.commit_delay_end();
         let commit_delay_end = commit_delay_end.map(|end_instant| self.clock.time_of(end_instant));
-        let admission_wake = self.admission.iter().filter_map(CallQueue::next_wake).min();
+        let queues = self.admission.iter().filter(|_| self.may_hold_calls);
+        let admission_wake = queues.filter_map(CallQueue::next_wake).min();
         [self.service.next_wake(), admission_wake, commit_delay_end].into_iter().flatten().min()
     }
 

@@ -10,10 +10,20 @@ use crate::{
     service::{Answer, CallId, Refusal},
 };
 use alloc::vec::Vec;
+use core::time::Duration;
 
 impl<A: Algorithm> ServiceRunner<A> {
     pub(super) fn held_count(&self) -> usize {
         self.admission.iter().map(CallQueue::held_count).sum()
+    }
+
+    /// Passes the latest measurements of the links and the disk to the windows.
+    pub(super) fn fit_admission(&mut self) {
+        let round_trip = Duration::from_nanos(self.counters.round_trip_ns.get());
+        let write_time = Duration::from_nanos(self.counters.write_time_ns.get());
+        for queue in &mut self.admission {
+            queue.window.fit_path(round_trip, write_time);
+        }
     }
 
     #[inline]
@@ -44,6 +54,7 @@ impl<A: Algorithm> ServiceRunner<A> {
             self.counters.refused_late.add(1);
         } else if !is_full || !queue.holds_calls_like(&queued_call) {
             // Each flow keeps one place, so that the others cannot lock it out.
+            self.may_hold_calls = true;
             return queue.hold(now, queued_call, deadline);
         }
         self.counters.refused_busy.add_shared(1);
