@@ -204,8 +204,8 @@ impl CountingController {
         if silence > STARVED_SILENCE + 2 * self.shortest_round_trip {
             // Each probe waits twice as long as the one before [RFC 9002, section 6.2.1].
             let next_probe_at = now + (2 * silence).min(10 * STARVED_SILENCE);
-            let mut starved_until = self.uplink.starved_until();
-            *starved_until = (*starved_until).max(Some(next_probe_at));
+            let mut losses = self.uplink.losses();
+            losses.starved_until = losses.starved_until.max(Some(next_probe_at));
         }
     }
 
@@ -270,7 +270,7 @@ impl Controller for CountingController {
         let sample = self.sample(now);
         if self.pacer.has_overflowed
             && sample.has_queue()
-            && self.uplink.starved_until().is_some_and(|until| now < until)
+            && self.uplink.losses().starved_until.is_some_and(|until| now < until)
         {
             let used_bytes = sample.window.min(self.delivery.previous_bytes);
             self.pacer.pause(now, sample.queue_delay, used_bytes, self.shortest_round_trip);

@@ -9,10 +9,7 @@
 //! delay [RFC 8382]. A wrong match costs little, because that connection has a queue of its own.
 
 use std::{
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -34,44 +31,39 @@ impl Sample {
     }
 }
 
+/// What the connections of an endpoint have lost.
 #[derive(Debug, Default)]
-struct Losses {
-    /// Spares each acknowledgement the lock.
-    count: AtomicU64,
-    last: Mutex<Option<Sample>>,
+pub(super) struct Losses {
+    last: Option<Sample>,
     /// Until when a connection that loses all its packets, and so learns of no loss, may send another.
-    starved_until: Mutex<Option<Instant>>,
+    pub(super) starved_until: Option<Instant>,
 }
 
 /// One connection's view of the losses of its endpoint. Each clone is for another connection.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Uplink {
-    losses: Arc<Losses>,
-    seen_count: u64,
+    losses: Arc<Mutex<Losses>>,
+    /// The time of the last loss that this connection has considered.
+    seen_at: Option<Instant>,
 }
 
 impl Uplink {
-    /// Tells the other connections that this one has slowed down, from the state `before`.
+    pub(super) fn losses(&self) -> MutexGuard<'_, Losses> {
+        self.losses.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Tells the other connections that this one has slowed down in a queue, from the state `before`.
     pub(super) fn report_loss(&mut self, before: Sample) {
-        if before.has_queue() {
-            *self.losses.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(before);
-            self.seen_count = self.losses.count.fetch_add(1, Relaxed) + 1;
-        }
+        self.losses().last = Some(before);
+        self.seen_at = Some(before.at);
     }
 
-    pub(super) fn starved_until(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.losses.starved_until.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Whether this connection should slow down for a new loss of another one.
+    /// Whether this connection should slow down for a new loss of another one. Without a queue, it takes no lock.
     pub(super) fn take_shared_loss(&mut self, own: Sample) -> bool {
-        let count = self.losses.count.load(Relaxed);
-        if std::mem::replace(&mut self.seen_count, count) == count {
-            return false;
-        }
-        let last_loss = *self.losses.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let last_loss = own.has_queue().then(|| self.losses().last).flatten();
         last_loss.is_some_and(|loss| {
-            own.at <= loss.at + loss.queue_delay
+            self.seen_at.replace(loss.at) != Some(loss.at)
+                && own.at <= loss.at + loss.queue_delay
                 && own.queue_delay >= loss.queue_delay * 3 / 4
                 && own.window > loss.window
         })
