@@ -128,14 +128,6 @@ impl Path {
         self.rate * latency.as_secs_f64()
     }
 
-    /// Groups that share a link see each other's queues as the base, and would outbid each other
-    /// until all calls are late. With a common maximum they drain together. Only a path that has not
-    /// been fast lately may exceed it, or one on which a lost packet explains the latency.
-    fn latency_max(&self) -> Duration {
-        let fast_latency = self.lowest_latency.get() * 5 / 4 + self.round_trip;
-        (self.timeout / 3).max(fast_latency).max(ROUND_MIN.min(self.timeout / 2))
-    }
-
     /// The latency that links and disks can explain: a transaction takes up to about eight steps.
     pub(super) fn transit_max(&self) -> Duration {
         8 * self.round_trip
@@ -144,20 +136,19 @@ impl Path {
     /// Whether a base of the current latency is more than the path seemed to need, but within the timeout.
     /// No round trip shows the slow disk of a peer, or the writes that reads wait for.
     pub(super) fn has_slowed(&self) -> bool {
-        !self.has_conflicts && (self.allowed_max(false)..self.timeout).contains(&self.latency)
+        !self.has_conflicts && (self.allowed_max()..self.timeout).contains(&self.latency)
     }
 
-    /// The upper limit of the allowed latency, whatever base was measured. A group that shares its host
-    /// cannot drain the queue of the others.
-    pub(super) fn allowed_max(&self, is_shared: bool) -> Duration {
-        if is_shared {
-            return self.latency_max();
-        }
-        // The lowest latency may be that of the simplest call. As in `latency_max`, a quarter is added for noise.
-        let latency_max = self.latency_max().max((self.latency * 5 / 4).min(self.transit_max()));
+    /// The upper limit of the allowed latency, whatever base was measured. Groups that share a link see each
+    /// other's queues as the base, and would otherwise outbid each other until all calls are late.
+    pub(super) fn allowed_max(&self) -> Duration {
+        let lowest = self.lowest_latency.get();
+        let timeout_share = (self.timeout / 3).max(ROUND_MIN.min(self.timeout / 2));
+        // A path may need more, if it has not been fast lately or its links explain the latency. A quarter is for noise.
+        let transit = (self.latency * 5 / 4).min(self.transit_max());
+        let latency_max = timeout_share.max(lowest * 5 / 4 + self.round_trip).max(transit);
         // The work of aborted calls outlasts a drain and inflates the base, so each queue would justify a
         // longer one. The lowest latency may be half the usual one, and a lost packet adds a round trip.
-        let lowest = self.lowest_latency.get();
         let conflicts_max = 2 * lowest + self.round_trip.min(lowest / 2);
         if self.has_conflicts { latency_max.min(conflicts_max) } else { latency_max }
     }

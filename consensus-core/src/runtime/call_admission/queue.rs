@@ -215,14 +215,13 @@ impl CallQueue {
         let finishes_at = now + self.window.time_needed();
         let mut due_calls = Vec::new();
         if let Some(latency) = self.window.latency_without_limit(self.held_count) {
+            // A lenient window has a long queue of its own, so a call may use only half of its spare time here.
             let is_lenient = self.window.is_lenient();
+            let lead = if is_lenient { latency / 2 } else { Duration::ZERO };
             due_calls = self.remove_calls(|held| {
                 let served_at = held.arrived_at + latency;
-                // A lenient window has a long queue of its own, so a call may use only half of its spare time here.
-                let is_overtaken = match is_lenient {
-                    true => held.halftime() <= now + latency / 2,
-                    false => held.halftime().max(served_at) <= now,
-                };
+                let is_overtaken =
+                    held.halftime() <= now + lead && (is_lenient || served_at <= now);
                 (is_overtaken || held.deadline <= finishes_at) && now.max(served_at) < held.deadline
             });
         }

@@ -398,6 +398,19 @@ fn only_a_queue_that_is_far_too_long_serves_its_newest_call() {
 }
 
 #[test]
+fn a_turn_of_small_calls_matches_the_bytes_of_a_large_one() {
+    let mut admission = CallQueue::new(Arc::default());
+    for (ids, body_bytes) in [(0..2, 100_000), (10..40, 10_000)] {
+        for id in ids {
+            let call = queued_call(CallId(id), 0, vec![0; body_bytes].into());
+            admission.hold(Time::ZERO, call, Time::ZERO + SECOND);
+        }
+    }
+    let ids = [(); 7].map(|()| admission.next_call(Time::ZERO).map(|next| next.call.id.0));
+    assert_eq!(ids, [0, 10, 11, 12, 13, 14, 1].map(Some));
+}
+
+#[test]
 fn many_sources_get_longer_turns_in_a_wide_window() {
     for (open_count, expected_ids) in [(1, [0, 10, 20, 30, 40, 50]), (96, [0, 1, 2, 10, 11, 12])] {
         let mut admission = CallQueue::new(Arc::default());

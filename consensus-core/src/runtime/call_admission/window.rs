@@ -120,10 +120,12 @@ impl Window {
     }
 
     /// This window's share of [`LIMIT_MIN`]. That many calls may take an application many seconds, so
-    /// once calls have been late, only those count that take a small part of the timeout.
+    /// once calls have been late, only those count that take a small part of the timeout. The same holds
+    /// while calls queue on a path that the smallest window would fill.
     fn minimum(&self) -> Work {
         let mut minimum = LIMIT_MIN * (1.0 / self.sharer_count() as f64);
-        if self.has_been_late {
+        let is_narrow = self.path.work_for(self.path.lowest_latency.get()).calls < self.calls_min();
+        if self.has_been_late || is_narrow && self.path.latency > self.allowed_latency {
             minimum.calls = minimum.calls.min(self.path.work_for(self.path.timeout / 6).calls);
             // A disk syncs many small calls as fast as one.
             let disk_time = (8 * self.path.write_time).min(self.path.timeout);
@@ -290,7 +292,6 @@ impl Window {
         if round.slow.count == 0 && round.drained.count > 0 {
             return;
         }
-        let previous_latency = self.path.latency;
         self.measure_latency(now, &round);
         let (latency, allowed_latency) = (self.path.latency, self.allowed_latency);
         if latency > allowed_latency {
@@ -299,10 +300,9 @@ impl Window {
             self.path.capacity_before_queue = self.path.capacity;
         }
         // If the capacity is falling, the whole queue is lost by the time that its first call is late.
-        // So calls must then not use most of their time, unless a stall has slowed only this round.
+        // So calls must then not use most of their time.
         let will_be_late = self.path.capacity.is_below(self.path.capacity_before_queue * 0.75)
-            && latency > round.timeout.get() * 3 / 5
-            && previous_latency > round.timeout.get() * 2 / 5;
+            && latency > round.timeout.get() * 3 / 5;
         self.choose_phase(&round, elapsed, held, will_be_late);
 
         if latency <= allowed_latency && round.was_full {
@@ -351,17 +351,16 @@ impl Window {
         }
         self.path.lowest_latency.add(now, latency);
         self.has_seen_queue |= latency > self.path.lowest_latency.get() * 5 / 4;
-        let (was_too_slow, is_shared) = (latency > self.allowed_latency, self.sharer_count() > 1);
+        let was_too_slow = latency > self.allowed_latency;
         if self.is_draining() || !self.exceeds_minimum(round.peak) {
             // This is the base. A lost packet delays the calls behind it by a round trip, which is no queue.
             self.allowed_latency = latency * 3 / 2 + allowance / 2 + self.path.round_trip;
             // The queue of another group cannot be ruled out.
-            if self.has_been_late && !is_shared && self.path.has_slowed() {
+            if self.sharer_count() == 1 && self.path.has_slowed() {
                 self.accept_slower_path(now, round, previous_latency);
             }
         }
-        self.allowed_latency =
-            self.allowed_latency.min(self.path.allowed_max(is_shared)).max(allowance);
+        self.allowed_latency = self.allowed_latency.min(self.path.allowed_max()).max(allowance);
         if let Phase::Draining { peak, rate, .. } = self.phase
             && latency <= self.allowed_latency
         {
@@ -383,10 +382,8 @@ impl Window {
         let latency = self.path.latency;
         let is_smallest = self.limit.calls <= 2.0 * self.calls_min();
         // Near the timeout, only the smallest window proves it. A latency that still rises is that of another kind of call.
-        let is_proven = match is_smallest {
-            true => round.was_full && latency <= previous_latency * 9 / 8,
-            false => latency < self.path.timeout * 2 / 3,
-        };
+        let is_steady = round.was_full && latency <= previous_latency * 9 / 8;
+        let is_proven = if is_smallest { is_steady } else { latency < self.path.timeout * 2 / 3 };
         if !is_proven {
             return;
         }

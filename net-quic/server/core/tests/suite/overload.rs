@@ -301,7 +301,7 @@ async fn overload(
 /// drains that leave a long link idle; bursts of jumbo packets that overflow a queue; a queue of session
 /// openings that passes for a slow path; a drain that is undone although it has lost no rate;
 /// a client whose send buffer is too small for a long link; calls that reach a slow
-/// application too late.
+/// application too late; a slow application that gets seconds of work although it already has a queue.
 const THIN_CLIENT_LINK_SEED: u64 = 11;
 const SHARED_QUEUE_SEED: u64 = 4;
 const DROPPING_LINK_SEED: u64 = 12;
@@ -320,6 +320,7 @@ const JUMBO_BURST_SEEDS: [u64; 2] = [190_006, 290_104];
 const QUEUED_SESSIONS_SEED: u64 = 330_000;
 const SEND_BUFFER_SEED: u64 = 390_070;
 const LATE_ARRIVALS_SEEDS: [u64; 2] = [390_053, 390_085];
+const STANDING_QUEUE_SEED: u64 = 450_189;
 const RESTORED_QUEUE_SEED: u64 = 330_181;
 /// This seed, and every eighth after it, has an application that takes 10 to 100 ms per call.
 const SLOW_APPLICATION_SEED: u64 = 5;
@@ -426,7 +427,7 @@ fn shards_survive_overload() {
     survives_overload::<OverShards>(
         |shards| sharded::Options { shards, ..Default::default() },
         false,
-        &[THIN_CLIENT_LINK_SEED, IDLE_LONG_LINK_SEEDS[2]],
+        &[THIN_CLIENT_LINK_SEED, IDLE_LONG_LINK_SEEDS[2], STANDING_QUEUE_SEED],
     );
 }
 
