@@ -228,8 +228,8 @@ impl<A: Algorithm> ServiceRunner<A> {
         if !self.abandoned_calls.is_empty() {
             self.drop_abandoned_calls();
         }
-        // Most batches have no calls, and the three queues would fill their caches for nothing.
-        if self.may_hold_calls || !self.queued_calls.is_empty() {
+        // A follower has no calls, and the three queues would only take room in its caches.
+        if self.may_hold_calls || self.open_call_count > 0 || !self.queued_calls.is_empty() {
             self.fit_admission();
         }
         if self.may_hold_calls {

@@ -301,6 +301,43 @@ fn a_falling_capacity_does_not_make_the_whole_queue_late() {
     assert!(outcome.late < 100, "{outcome:?}");
 }
 
+/// Keeps 200 calls with a timeout of 1 s open, while their latency rises from 90 to 650 ms. If `has_stuck_call`,
+/// one more is open all that time. Returns whether the window stays lenient.
+fn stays_lenient_on_a_slower_path(write_time: Duration, has_stuck_call: bool) -> bool {
+    let mut queue = CallQueue::new(Arc::default());
+    queue.window.fit_path(MS, write_time);
+    let mut now = Time::ZERO;
+    let admit = |queue: &mut CallQueue, now: Time, id| {
+        queue.window.note_timeout(SECOND);
+        queue.on_admitted(now, CallId(id), 16, now + SECOND);
+    };
+    (0..200 + u64::from(has_stuck_call)).for_each(|id| admit(&mut queue, now, id));
+    for latency in [[90 * MS; 5], [650 * MS; 5]].concat() {
+        now = now + latency;
+        for id in 0..200 {
+            queue.on_ended(now, CallId(id), true);
+            admit(&mut queue, now, id);
+        }
+        queue.on_batch_ended(now, 0);
+        if !queue.window.is_lenient() {
+            return false;
+        }
+    }
+    queue.on_ended(now, CallId(200), true);
+    queue.window.is_lenient()
+}
+
+#[test]
+fn a_falling_capacity_is_no_overload_if_the_disk_explains_it() {
+    assert!(stays_lenient_on_a_slower_path(150 * MS, false));
+    assert!(!stays_lenient_on_a_slower_path(MS, false));
+}
+
+#[test]
+fn one_late_call_among_many_faster_ones_is_no_overload() {
+    assert!(stays_lenient_on_a_slower_path(150 * MS, true));
+}
+
 #[test]
 fn a_steady_queue_may_take_most_of_the_timeout() {
     let source =

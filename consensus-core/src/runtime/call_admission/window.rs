@@ -213,8 +213,9 @@ impl Window {
     pub(super) fn release(&mut self, now: Time, charge: Charge, has_result: bool) {
         let Charge { admitted_at, deadline, work, completed_before } = charge;
         let timeout = deadline.since(admitted_at);
-        // The call is late, and a short queue would clearly have saved it.
-        if deadline < now && timeout >= self.allowed_latency * 3 / 2 {
+        // A short queue would clearly have saved the late call, unless other slow calls need far less time.
+        let is_outlier = || (self.allowed_latency..timeout * 3 / 4).contains(&self.path.latency);
+        if deadline < now && timeout >= self.allowed_latency * 3 / 2 && !is_outlier() {
             self.round.has_late_calls = true;
             if self.is_lenient() {
                 self.phase = Phase::Probing;
@@ -300,9 +301,9 @@ impl Window {
             self.path.capacity_before_queue = self.path.capacity;
         }
         // If the capacity is falling, the whole queue is lost by the time that its first call is late.
-        // So calls must then not use most of their time.
+        // So calls must then not use most of their time, unless the disk explains that.
         let will_be_late = self.path.capacity.is_below(self.path.capacity_before_queue * 0.75)
-            && latency > round.timeout.get() * 3 / 5;
+            && latency > (round.timeout.get() * 3 / 5).max(8 * self.path.write_time);
         self.choose_phase(&round, elapsed, held, will_be_late);
 
         if latency <= allowed_latency && round.was_full {
