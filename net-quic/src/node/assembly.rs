@@ -29,7 +29,7 @@ use consensus_core::{
     service::Service,
     storage::{Disk, GroupRecords, snapshots::SnapshotStore, wal},
 };
-use std::{net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
+use std::{net::SocketAddr, num::NonZeroU64, pin::Pin, sync::Arc, time::Duration};
 
 /// The number of consecutive heartbeats without a request after which a leader proposes to quiesce.
 const QUIESCE_AFTER_HEARTBEATS: u8 = 10;
@@ -129,6 +129,10 @@ impl<M: 'static> Transport<M> for AnyTransport<M> {
 
     fn congestion_delay(&self, peer: NodeId) -> Duration {
         self.0.congestion_delay(peer)
+    }
+
+    fn lasting_rate(&self, peer: NodeId) -> Option<NonZeroU64> {
+        self.0.lasting_rate(peer)
     }
 
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {

@@ -5,6 +5,7 @@
 
 use super::{
     pacing::Pacer,
+    random_loss::RandomLoss,
     round_trips::{RecentMinimum, RecentSpread},
     uplink::{Sample, Uplink},
 };
@@ -16,6 +17,7 @@ use quinn_proto::RttEstimator;
 use std::{
     any::Any,
     mem,
+    num::NonZeroU64,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -69,6 +71,13 @@ pub(crate) fn validated_window(connection: &Connection) -> u64 {
     controller.inner.window().min(controller.delivery.most_bytes.max(controller.assumed_bytes()))
 }
 
+/// The bytes per second to which [random loss](super::random_loss) will slow the connection.
+pub(super) fn lasting_rate(connection: &Connection) -> Option<NonZeroU64> {
+    let controller = controller_of(connection);
+    let round_trip = controller.recent_round_trip.get();
+    controller.random_loss.lasting_rate(controller.pacer.packet_bytes, round_trip)
+}
+
 /// The share of the round trip that is not spent in excess queueing. A queue of up to one round trip
 /// plus [`ASSUMED_ROUND`] is normal, and gives 1.
 pub(crate) fn unqueued_share(connection: &Connection) -> f64 {
@@ -114,6 +123,7 @@ impl<F: ControllerFactory> ControllerFactory for CountingFactory<F> {
                 most_bytes: 0,
                 lost_bytes: 0,
             },
+            random_loss: RandomLoss::default(),
             delay_at_loss: watch::Sender::default(),
         })
     }
@@ -166,6 +176,7 @@ struct CountingController {
     recent_round_trip: RecentMinimum,
     spread: RecentSpread,
     delivery: Delivery,
+    random_loss: RandomLoss,
     delay_at_loss: watch::Sender<Duration>,
 }
 
@@ -249,6 +260,7 @@ impl Controller for CountingController {
         self.spread.add(now, round_trip);
         self.shortest_round_trip = rtt.min();
         self.delivery.on_ack(now, sent, bytes);
+        self.random_loss.on_ack();
         self.inner.on_ack(now, sent, bytes, app_limited, rtt);
     }
 
@@ -297,6 +309,8 @@ impl Controller for CountingController {
                 self.inner.window(),
                 self.shortest_round_trip,
             );
+        } else {
+            self.random_loss.on_loss();
         }
         if self.inner.window() < before.window && before.has_queue() {
             self.cut_unused_window(now);

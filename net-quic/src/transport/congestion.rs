@@ -48,8 +48,12 @@ impl CongestionDelay {
 
     /// Zero if no full link has dropped a packet recently.
     pub(crate) fn get(&self) -> Duration {
-        let current = self.lock().filter(|(_, expires_at)| Instant::now() < *expires_at);
-        current.map_or(Duration::ZERO, |(delay, _)| delay)
+        self.recent().unwrap_or_default()
+    }
+
+    /// `None` if no packet at all was lost recently.
+    pub(crate) fn recent(&self) -> Option<Duration> {
+        self.lock().filter(|(_, expires_at)| Instant::now() < *expires_at).map(|(delay, _)| delay)
     }
 
     /// A much shorter delay does not keep a longer one from expiring.

@@ -10,6 +10,7 @@ use consensus_core::{Field, GroupId, NodeId, Wire, runtime::Transport};
 use std::{
     fmt,
     marker::PhantomData,
+    num::NonZeroU64,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -128,6 +129,13 @@ impl<M: Wire + Send + 'static> Transport<M> for Peers<M> {
             .peer_table
             .find(peer)
             .map_or(Duration::ZERO, |peer| super::congestion::delay_of(&peer))
+    }
+
+    fn lasting_rate(&self, peer: NodeId) -> Option<NonZeroU64> {
+        let peer = self.shared.peer_table.find(peer)?;
+        // Each group of a host asks, so a link without a recent loss must not cost its connection's lock.
+        peer.congestion_delay.recent()?;
+        super::acknowledged::lasting_rate(&peer.connection()?)
     }
 
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {

@@ -14,6 +14,7 @@ use crate::transport::{
 use consensus_core::{NodeId, Wire, runtime::Transport};
 use std::{
     collections::VecDeque,
+    num::NonZeroU64,
     sync::{Arc, PoisonError},
     time::Duration,
 };
@@ -141,6 +142,10 @@ impl<M: Wire + Send + 'static> Transport<M> for HostPeers<M> {
 
     fn congestion_delay(&self, peer: NodeId) -> Duration {
         self.peers.congestion_delay(peer)
+    }
+
+    fn lasting_rate(&self, peer: NodeId) -> Option<NonZeroU64> {
+        self.peers.lasting_rate(peer)
     }
 
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {

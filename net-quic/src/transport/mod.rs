@@ -52,6 +52,7 @@ mod probe;
 pub(crate) mod quic;
 mod quota;
 pub(crate) mod race;
+mod random_loss;
 pub(crate) mod reachability;
 pub(crate) mod resolver;
 pub(crate) mod responses;

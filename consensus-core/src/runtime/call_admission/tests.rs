@@ -475,6 +475,28 @@ fn count_admitted(admission: &mut CallQueue, now: Time, body_bytes: usize) -> us
 }
 
 #[test]
+fn new_groups_on_a_long_link_together_start_about_as_much_as_one() {
+    let admitted_count = |group_count: u64| {
+        let busy_windows = Arc::default();
+        let mut groups: Vec<_> =
+            (0..group_count).map(|_| CallQueue::new(Arc::clone(&busy_windows))).collect();
+        groups.iter_mut().for_each(|group| group.window.fit_path(400 * MS, Duration::ZERO));
+        let is_admitted = |id: &u64| {
+            let (group, deadline) = (&mut groups[(id % group_count) as usize], Time::ZERO + SECOND);
+            group.window.fit_path(400 * MS, Duration::ZERO);
+            let is_admitted = group.judge(Time::ZERO, &call_of(2_000), deadline) == Verdict::Admit;
+            if is_admitted {
+                group.on_admitted(Time::ZERO, CallId(*id), 2_000, deadline);
+            }
+            is_admitted
+        };
+        (0..5_000).filter(is_admitted).count()
+    };
+    let (alone, together) = (admitted_count(1), admitted_count(20));
+    assert!(alone > 100 && together <= 2 * alone, "{together} against {alone}");
+}
+
+#[test]
 fn a_window_that_has_carried_small_calls_admits_few_large_ones() {
     let admitted_count = |body_bytes| {
         let mut admission = CallQueue::new(Arc::default());

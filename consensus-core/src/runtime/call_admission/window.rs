@@ -53,7 +53,7 @@ enum Phase {
 
 #[derive(Debug, Default)]
 pub(in crate::runtime) struct Window {
-    path: Path,
+    pub(in crate::runtime) path: Path,
     pub(super) round: Round,
     phase: Phase,
     /// Applies where it exceeds the [minimum](Self::minimum).
@@ -178,7 +178,7 @@ impl Window {
 
     /// How long a call may take if `held` more were open. `None` under overload, or without a measured rate.
     pub(super) fn latency_without_limit(&self, held: usize) -> Option<Duration> {
-        let seconds = (self.open.calls + held as f64) / self.path.rate.calls;
+        let seconds = (self.open.calls + held as f64) / self.path.lasting(self.path.rate).calls;
         // Calls with a timeout of less than a round would all be late before the overload is noticed.
         let seconds = seconds.max(ROUND_MIN.as_secs_f64());
         let is_overloaded = self.is_overloaded || self.round.has_late_calls;
@@ -261,9 +261,11 @@ impl Window {
     pub(in crate::runtime) fn fit_path(&mut self, round_trip: Duration, write_time: Duration) {
         (self.path.round_trip, self.path.write_time) = (round_trip + write_time, write_time);
         // A new leader has measured nothing. A long path holds more calls, and its window grows slowly.
-        if self.path.rate.calls == 0.0 && round_trip >= LATENCY_ALLOWED_MIN {
+        if self.completed.calls == 0.0 && round_trip >= LATENCY_ALLOWED_MIN {
             let factor = (round_trip.as_nanos() / LATENCY_ALLOWED_MIN.as_nanos()) as f64;
-            self.limit = self.limit.max(LIMIT_MIN * (factor / self.sharer_count() as f64));
+            // The share shrinks as more groups get calls. Each seems to be alone while all are idle.
+            let sharer_count = Arc::weak_count(&self.busy_windows) + usize::from(self.is_empty());
+            self.limit = LIMIT_MIN * (factor / sharer_count as f64);
             // Until a call has been measured, the round trip stands for the base.
             self.allowed_latency = self.allowed_latency.max(2 * round_trip);
         }

@@ -2,7 +2,7 @@
 
 use crate::NodeId;
 use alloc::vec::Vec;
-use core::time::Duration;
+use core::{num::NonZeroU64, time::Duration};
 
 /// Sends messages to peers. Lossy and non-blocking: a full queue drops its oldest message, messages
 /// to an unreachable peer are dropped, and protocols retransmit as needed. It must be able to
@@ -33,5 +33,11 @@ pub trait Transport<M>: Send + 'static {
     /// packets or is about to. Timeouts allow for it. Default zero. Called up to twenty times per second.
     fn congestion_delay(&self, _peer: NodeId) -> Duration {
         Duration::ZERO
+    }
+
+    /// The bytes per second to which random loss will slow the link to a peer, however fast it still is.
+    /// Admission starts no queue that depends on more. The default knows of no such limit. Called ten times per second.
+    fn lasting_rate(&self, _peer: NodeId) -> Option<NonZeroU64> {
+        None
     }
 }

@@ -35,6 +35,7 @@ use consensus_core::{
 };
 use std::{
     cmp::Ordering,
+    num::NonZeroU64,
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -371,6 +372,10 @@ impl<M: Wire + Send + 'static> Transport<M> for AddressedPeers<M> {
 
     fn congestion_delay(&self, peer: NodeId) -> Duration {
         self.peers.congestion_delay(peer)
+    }
+
+    fn lasting_rate(&self, peer: NodeId) -> Option<NonZeroU64> {
+        self.peers.lasting_rate(peer)
     }
 
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {

@@ -109,6 +109,21 @@ struct Class {
 }
 
 impl Class {
+    /// Callers that write small values to cold keys, almost without a pause.
+    const fn writers(caller_count: u32, timeout: Duration) -> Self {
+        Self {
+            is_read: false,
+            value_bytes: 16,
+            timeout,
+            has_hot_key: false,
+            cold_key_count: u32::MAX,
+            caller_count,
+            period: Duration::from_millis(20),
+            is_periodic: false,
+            has_own_connection: false,
+        }
+    }
+
     /// Draws callers that ask for `demand` times the capacity.
     fn draw(world: &World, conditions: &Conditions, demand: f64) -> Self {
         let is_heavy = demand > 1.0;
@@ -437,6 +452,12 @@ macro_rules! mixed_load_tests {
             fn a_slow_disk_is_no_overload() {
                 super::a_slow_disk_is_no_overload::<$algorithm>($options, $has_groups);
             }
+
+            #[test]
+            #[ignore = "long tier: too slow without optimization"]
+            fn an_overload_on_a_lossy_link_begins_without_a_gap() {
+                super::an_overload_on_a_lossy_link_begins_without_a_gap::<$algorithm>($options, $has_groups);
+            }
         }
     )+};
 }
@@ -460,17 +481,7 @@ fn a_slow_disk_is_no_overload<A: Runnable>(options: fn(u16) -> A::Options, has_g
             let conditions = Conditions::steady(MILLISECOND, 10_000_000);
             let cluster =
                 Cluster::start::<A>(&world, options, has_groups, &conditions, has_admission).await;
-            let mut class = Class {
-                is_read: false,
-                value_bytes: 16,
-                timeout: 10 * SECOND,
-                has_hot_key: false,
-                cold_key_count: u32::MAX,
-                caller_count: draw_scale(&world, 10.0, 300.0) as u32,
-                period: 20 * MILLISECOND,
-                is_periodic: false,
-                has_own_connection: false,
-            };
+            let mut class = Class::writers(draw_scale(&world, 10.0, 300.0) as u32, 10 * SECOND);
             let sessions = cluster.connect(&class).await;
             let (disk_time, latency_share) =
                 (MILLISECOND * world.random(30..=100) as u32, draw_scale(&world, 0.4, 0.8));
@@ -509,6 +520,39 @@ fn a_slow_disk_is_no_overload<A: Runnable>(options: fn(u16) -> A::Options, has_g
     }
     assert_eq!(failure_count, 0);
     assert!(compared_count > 0, "the cluster serves none of these loads");
+}
+
+/// A long link with random loss is several times faster at first than it will be, while its congestion window shrinks.
+fn an_overload_on_a_lossy_link_begins_without_a_gap<A: Runnable>(
+    options: fn(u16) -> A::Options,
+    has_groups: bool,
+) {
+    let (mut early_count, mut late_count) = (0, 0);
+    for seed in seeds("MIXED_SEEDS", &Vec::from_iter(0..8)) {
+        let [early, late] = Simulation::new(seed).check(async move |world| {
+            let conditions = Conditions::steady(80 * MILLISECOND, 100_000_000);
+            let cluster = Cluster::start::<A>(&world, options, has_groups, &conditions, true).await;
+            let writers = Class::writers(10, 3 * SECOND);
+            let class = Class { value_bytes: 4_096, has_own_connection: true, ..writers };
+            // A single connection would lose packets too, and shield the nodes.
+            let mut sessions = Vec::new();
+            for _ in 0..20 {
+                sessions.extend(cluster.connect(&class).await);
+            }
+            world.inject(&Fault::Drop(Rate(30_000)));
+            let start = Instant::now();
+            let callers = cluster.call((0, class), sessions, start..start + 8 * class.timeout);
+            let calls = callers.join_all().await.concat();
+            [1, 6].map(|timeout_count| {
+                let from = start + timeout_count * class.timeout;
+                Tally::of(&calls, &(from..from + 2 * class.timeout)).served
+            })
+        });
+        println!("seed {seed}: {early} calls early, and {late} later");
+        (early_count, late_count) = (early_count + early, late_count + late);
+    }
+    println!("in all: {early_count} calls early, and {late_count} later");
+    assert!(late_count > 0 && 3 * early_count >= 2 * late_count);
 }
 
 /// Concurrent reads of a key share one reply of its shard, so a short queue has a lower rate than a long one.
