@@ -131,8 +131,8 @@ impl<M: 'static> Transport<M> for AnyTransport<M> {
         self.0.congestion_delay(peer)
     }
 
-    fn lasting_rate(&self, peer: NodeId) -> Option<NonZeroU64> {
-        self.0.lasting_rate(peer)
+    fn steady_state_rate(&self, peer: NodeId) -> Option<NonZeroU64> {
+        self.0.steady_state_rate(peer)
     }
 
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {

@@ -72,10 +72,10 @@ pub(crate) fn validated_window(connection: &Connection) -> u64 {
 }
 
 /// The bytes per second to which [random loss](super::random_loss) will slow the connection.
-pub(super) fn lasting_rate(connection: &Connection) -> Option<NonZeroU64> {
+pub(super) fn steady_state_rate(connection: &Connection) -> Option<NonZeroU64> {
     let controller = controller_of(connection);
     let round_trip = controller.recent_round_trip.get();
-    controller.random_loss.lasting_rate(controller.pacer.packet_bytes, round_trip)
+    controller.random_loss.steady_state_rate(controller.pacer.packet_bytes, round_trip)
 }
 
 /// The share of the round trip that is not spent in excess queueing. A queue of up to one round trip

@@ -131,11 +131,11 @@ impl<M: Wire + Send + 'static> Transport<M> for Peers<M> {
             .map_or(Duration::ZERO, |peer| super::congestion::delay_of(&peer))
     }
 
-    fn lasting_rate(&self, peer: NodeId) -> Option<NonZeroU64> {
+    fn steady_state_rate(&self, peer: NodeId) -> Option<NonZeroU64> {
         let peer = self.shared.peer_table.find(peer)?;
         // Each group of a host asks, so a link without a recent loss must not cost its connection's lock.
         peer.congestion_delay.recent()?;
-        super::acknowledged::lasting_rate(&peer.connection()?)
+        super::acknowledged::steady_state_rate(&peer.connection()?)
     }
 
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {

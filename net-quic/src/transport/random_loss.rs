@@ -6,7 +6,7 @@
 
 use std::{num::NonZeroU64, time::Duration};
 
-/// The packets that are acknowledged between losses, as in TFRC [RFC 5348, section 5.4].
+/// The packets that are acknowledged between losses, as in TFRC [RFC 5348].
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RandomLoss {
     /// The smoothed number between two losses. `None` before the first.
@@ -27,8 +27,8 @@ impl RandomLoss {
         self.interval.map_or(self.since_last, |mean| (3.0 * mean + self.since_last) / 4.0)
     }
 
-    /// The bytes per second of CUBIC's mean window, which is at least Reno's [RFC 9438, section 5.1].
-    pub(super) fn lasting_rate(
+    /// The bytes per second of CUBIC's mean window, which is at least Reno's [RFC 8312, section 5.1].
+    pub(super) fn steady_state_rate(
         &self,
         packet_bytes: u64,
         round_trip: Duration,
@@ -49,11 +49,11 @@ mod tests {
     #[test]
     fn the_rate_follows_the_published_windows_and_recovers_when_losses_end() {
         let window = |loss: &RandomLoss| {
-            Some(loss.lasting_rate(1_000, Duration::from_millis(100))?.get() / 10_000)
+            Some(loss.steady_state_rate(1_000, Duration::from_millis(100))?.get() / 10_000)
         };
         let mut loss = RandomLoss::default();
         assert_eq!(window(&loss), None);
-        // Table 1 of RFC 9438 has 12 and 187 packets for these loss rates.
+        // Table 1 of RFC 8312 has 12 and 187 packets for these loss rates.
         for (interval, packets) in [(100, 12), (10_000, 187)] {
             for _ in 0..50 {
                 (0..interval).for_each(|_| loss.on_ack());

@@ -21,10 +21,10 @@ impl<A: Algorithm> ServiceRunner<A> {
     pub(super) fn fit_admission(&mut self) {
         let round_trip = Duration::from_nanos(self.counters.round_trip_ns.get());
         let write_time = Duration::from_nanos(self.counters.write_time_ns.get());
-        let lasting_rate = NonZeroU64::new(self.counters.lasting_rate.get());
+        let steady_state_rate = NonZeroU64::new(self.counters.steady_state_rate.get());
         for queue in &mut self.admission {
             queue.window.fit_path(round_trip, write_time);
-            queue.window.path.lasting_rate = lasting_rate;
+            queue.window.path.steady_state_rate = steady_state_rate;
         }
     }
 

@@ -77,8 +77,8 @@ pub(in crate::runtime) struct Path {
     /// The time of one step of a protocol: the longest round trip to a peer, and a write to disk.
     pub(super) round_trip: Duration,
     pub(super) write_time: Duration,
-    /// The bytes per second that [random loss](crate::runtime::Transport::lasting_rate) will leave of the best link.
-    pub(in crate::runtime) lasting_rate: Option<NonZeroU64>,
+    /// The bytes per second that [random loss](crate::runtime::Transport::steady_state_rate) will leave of the best link.
+    pub(in crate::runtime) steady_state_rate: Option<NonZeroU64>,
     /// The work completed per second in the best recent round. A round with a stall, or after a cut,
     /// shows less than the path can carry.
     pub(super) rate: Work,
@@ -115,12 +115,12 @@ impl Path {
         // If even the mean call was late, the earlier rate was that of cheaper calls.
         let is_late = round.slow.get().max(round.drained.get()) > self.timeout * 3 / 4;
         self.rate = if is_late { rate } else { rate.max(self.rate * RATE_DECAY) };
-        self.capacity = self.lasting(self.capacity.max(self.rate));
+        self.capacity = self.reliable(self.capacity.max(self.rate));
     }
 
-    /// The part of `rate` that a queue may rely on. In a run of losses, a link carries half its lasting rate.
-    pub(super) fn lasting(&self, rate: Work) -> Work {
-        let share = self.lasting_rate.map(|bytes| bytes.get() as f64 / 2.0 / rate.bytes);
+    /// The part of `rate` that a queue may rely on. The steady-state rate is a mean, so half of it is kept as a margin.
+    pub(super) fn reliable(&self, rate: Work) -> Work {
+        let share = self.steady_state_rate.map(|bytes| bytes.get() as f64 / 2.0 / rate.bytes);
         rate * share.map_or(1.0, |share| share.min(1.0))
     }
 

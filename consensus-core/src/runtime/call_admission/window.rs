@@ -178,7 +178,7 @@ impl Window {
 
     /// How long a call may take if `held` more were open. `None` under overload, or without a measured rate.
     pub(super) fn latency_without_limit(&self, held: usize) -> Option<Duration> {
-        let seconds = (self.open.calls + held as f64) / self.path.lasting(self.path.rate).calls;
+        let seconds = (self.open.calls + held as f64) / self.path.reliable(self.path.rate).calls;
         // Calls with a timeout of less than a round would all be late before the overload is noticed.
         let seconds = seconds.max(ROUND_MIN.as_secs_f64());
         let is_overloaded = self.is_overloaded || self.round.has_late_calls;

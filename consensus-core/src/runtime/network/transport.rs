@@ -37,7 +37,7 @@ pub trait Transport<M>: Send + 'static {
 
     /// The bytes per second to which random loss will slow the link to a peer, however fast it still is.
     /// Admission starts no queue that depends on more. The default knows of no such limit. Called ten times per second.
-    fn lasting_rate(&self, _peer: NodeId) -> Option<NonZeroU64> {
+    fn steady_state_rate(&self, _peer: NodeId) -> Option<NonZeroU64> {
         None
     }
 }

@@ -80,9 +80,9 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             self.protocol.set_round_trip(self.timeout_scaler.round_trip());
             self.counters.round_trip_ns.set_duration(self.timeout_scaler.round_trip());
             // The best link counts, because a quorum may not need the others.
-            let mut rates = round_trips.iter().map(|(peer, _)| transport.lasting_rate(*peer));
+            let mut rates = round_trips.iter().map(|(peer, _)| transport.steady_state_rate(*peer));
             let best_rate = rates.try_fold(0, |best, rate| Some(rate?.get().max(best)));
-            self.counters.lasting_rate.set(best_rate.unwrap_or(0));
+            self.counters.steady_state_rate.set(best_rate.unwrap_or(0));
         }
         let mut changes = self.effects.take_timers();
         while let Some((timer, delay_range)) = changes.next() {

@@ -29,8 +29,8 @@ macro_rules! counters {
             is_resting: AtomicBool,
             /// The longest round trip to a voter, in nanoseconds.
             pub(in crate::runtime) round_trip_ns: Counter,
-            /// The best [lasting rate](crate::runtime::Transport::lasting_rate) to a peer. Zero if some link has no such limit.
-            pub(in crate::runtime) lasting_rate: Counter,
+            /// The best [steady-state rate](crate::runtime::Transport::steady_state_rate) to a peer. Zero if some link has no such limit.
+            pub(in crate::runtime) steady_state_rate: Counter,
             /// The smoothed time from a forced write to its sync, in nanoseconds.
             pub(in crate::runtime) write_time_ns: Counter,
             pub(in crate::runtime) waits: WaitTimes,

@@ -374,8 +374,8 @@ impl<M: Wire + Send + 'static> Transport<M> for AddressedPeers<M> {
         self.peers.congestion_delay(peer)
     }
 
-    fn lasting_rate(&self, peer: NodeId) -> Option<NonZeroU64> {
-        self.peers.lasting_rate(peer)
+    fn steady_state_rate(&self, peer: NodeId) -> Option<NonZeroU64> {
+        self.peers.steady_state_rate(peer)
     }
 
     fn round_trips(&self) -> Vec<(NodeId, Duration)> {
