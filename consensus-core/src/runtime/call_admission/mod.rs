@@ -7,6 +7,7 @@
 //! | part | question |
 //! |---|---|
 //! | [`path`] | How fast are calls completed, and how long does one take without a queue? |
+//! | [`host`] | What do all groups of this machine have open? |
 //! | [`window`] | How many calls, and how many bytes, may be open? |
 //! | [`queue`] | Which waiting call is next? Sources take turns, and so do sizes, so a busy client or an import delays only itself. |
 //!
@@ -42,6 +43,7 @@
 //! | `calls_max` of a service's limits | `service/replicated_log.rs`, `sharded/store/gateway.rs` |
 //! | one group's share of a connection | `transport/server.rs` in `net-quic` |
 
+mod host;
 mod path;
 mod queue;
 #[cfg(test)]
@@ -52,6 +54,7 @@ mod work;
 pub(super) use queue::CallQueue;
 
 use alloc::sync::Arc;
+use core::sync::atomic::AtomicU64;
 
 /// What to do with a new call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,9 +64,9 @@ pub(super) enum Verdict {
     Reject,
 }
 
-/// For each kind of call, the windows of one host hold a weak reference while they have open calls.
+/// What the windows of one [host] have open, for each kind of call.
 #[derive(Clone, Debug, Default)]
-pub(super) struct BusyWindows([Arc<()>; 3]);
+pub(super) struct BusyWindows([Arc<AtomicU64>; 3]);
 
 impl BusyWindows {
     /// One group's queues for writes, reads and the openings of sessions, in this order.

@@ -115,13 +115,12 @@ impl Path {
         // If even the mean call was late, the earlier rate was that of cheaper calls.
         let is_late = round.slow.get().max(round.drained.get()) > self.timeout * 3 / 4;
         self.rate = if is_late { rate } else { rate.max(self.rate * RATE_DECAY) };
-        self.capacity = self.reliable(self.capacity.max(self.rate));
+        self.capacity = self.capacity.max(self.rate);
     }
 
-    /// The part of `rate` that a queue may rely on. The steady-state rate is a mean, so half of it is kept as a margin.
-    pub(super) fn reliable(&self, rate: Work) -> Work {
-        let share = self.steady_state_rate.map(|bytes| bytes.get() as f64 / 2.0 / rate.bytes);
-        rate * share.map_or(1.0, |share| share.min(1.0))
+    /// How long `bytes` may take if the links lose packets. The steady-state rate is only a mean, so this assumes half of it.
+    pub(super) fn lossy_seconds(&self, bytes: f64) -> f64 {
+        self.steady_state_rate.map_or(0.0, |rate| 2.0 * bytes / rate.get() as f64)
     }
 
     /// A round with a queue shows all that the path can carry. A stall completes little too, but it

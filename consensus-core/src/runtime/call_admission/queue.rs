@@ -2,6 +2,7 @@
 
 use super::{
     Verdict,
+    host::HostShare,
     window::{Charge, Window},
     work::Work,
 };
@@ -15,7 +16,7 @@ use alloc::{
     sync::Arc,
     vec::Vec,
 };
-use core::{mem, time::Duration};
+use core::{mem, sync::atomic::AtomicU64, time::Duration};
 
 /// The waiting calls are searched for late ones at most this often.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -70,8 +71,8 @@ pub(in crate::runtime) struct CallQueue {
 }
 
 impl CallQueue {
-    pub(super) fn new(busy_windows: Arc<()>) -> Self {
-        Self { window: Window::new(busy_windows), ..Self::default() }
+    pub(super) fn new(host_bytes: Arc<AtomicU64>) -> Self {
+        Self { window: Window::new(HostShare::new(host_bytes)), ..Self::default() }
     }
 
     pub(in crate::runtime) const fn held_count(&self) -> usize {
@@ -81,6 +82,10 @@ impl CallQueue {
     /// The total size of the waiting calls' bodies.
     pub(in crate::runtime) const fn held_bytes(&self) -> usize {
         self.held_bytes
+    }
+
+    const fn held(&self) -> Work {
+        Work { calls: self.held_count as f64, bytes: self.held_bytes as f64 }
     }
 
     pub(in crate::runtime) fn holds_calls_like(&self, call: &QueuedCall) -> bool {
@@ -195,7 +200,7 @@ impl CallQueue {
     }
 
     fn next_expiry(&self) -> Time {
-        let latency = self.window.latency_without_limit(self.held_count).unwrap_or_default();
+        let latency = self.window.latency_without_limit(self.held()).unwrap_or_default();
         let lead = self.window.time_needed().max(latency / 2);
         let expires_in = self.earliest_halftime.since(Time::ZERO + lead);
         (Time::ZERO + expires_in).max(self.last_expiry_at + EXPIRY_INTERVAL)
@@ -214,15 +219,19 @@ impl CallQueue {
         self.last_expiry_at = now;
         let finishes_at = now + self.window.time_needed();
         let mut due_calls = Vec::new();
-        if let Some(latency) = self.window.latency_without_limit(self.held_count) {
+        if let Some(latency) = self.window.latency_without_limit(self.held()) {
             // A lenient window has a long queue of its own, so a call may use only half of its spare time here.
             let is_lenient = self.window.is_lenient();
             let lead = if is_lenient { latency / 2 } else { Duration::ZERO };
+            // However long a call has waited, it is served after the open ones.
+            let earliest =
+                now + self.window.latency_without_limit(Work::default()).unwrap_or(latency);
             due_calls = self.remove_calls(|held| {
                 let served_at = held.arrived_at + latency;
                 let is_overtaken =
                     held.halftime() <= now + lead && (is_lenient || served_at <= now);
-                (is_overtaken || held.deadline <= finishes_at) && now.max(served_at) < held.deadline
+                (is_overtaken || held.deadline <= finishes_at)
+                    && earliest.max(served_at) < held.deadline
             });
         }
         let late_ids = self.remove_held(|_, deadline| deadline <= finishes_at);

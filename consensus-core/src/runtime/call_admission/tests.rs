@@ -8,7 +8,7 @@ use crate::{
 };
 use alloc::{collections::BTreeSet, sync::Arc, vec, vec::Vec};
 use bytes::Bytes;
-use core::time::Duration;
+use core::{num::NonZeroU64, time::Duration};
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -483,7 +483,6 @@ fn new_groups_on_a_long_link_together_start_about_as_much_as_one() {
         groups.iter_mut().for_each(|group| group.window.fit_path(400 * MS, Duration::ZERO));
         let is_admitted = |id: &u64| {
             let (group, deadline) = (&mut groups[(id % group_count) as usize], Time::ZERO + SECOND);
-            group.window.fit_path(400 * MS, Duration::ZERO);
             let is_admitted = group.judge(Time::ZERO, &call_of(2_000), deadline) == Verdict::Admit;
             if is_admitted {
                 group.on_admitted(Time::ZERO, CallId(*id), 2_000, deadline);
@@ -494,6 +493,62 @@ fn new_groups_on_a_long_link_together_start_about_as_much_as_one() {
     };
     let (alone, together) = (admitted_count(1), admitted_count(20));
     assert!(alone > 100 && together <= 2 * alone, "{together} against {alone}");
+}
+
+/// Two groups of one host, on a link with a round trip of 400 ms.
+fn two_groups() -> [CallQueue; 2] {
+    let host = Arc::default();
+    [(); 2].map(|()| {
+        let mut group = CallQueue::new(Arc::clone(&host));
+        group.window.fit_path(400 * MS, Duration::ZERO);
+        group
+    })
+}
+
+#[test]
+fn a_group_regains_the_whole_first_window_when_the_others_are_idle() {
+    let [mut group, mut other] = two_groups();
+    let now = Time::ZERO + 400 * MS;
+    for queue in [&mut other, &mut group] {
+        queue.on_admitted(Time::ZERO, CallId(0), 0, Time::ZERO + SECOND);
+        queue.window.fit_path(400 * MS, Duration::ZERO);
+    }
+    for queue in [&mut group, &mut other] {
+        queue.on_ended(now, CallId(0), true);
+    }
+    let [mut unused_group, _] = two_groups();
+    assert_eq!(count_admitted(&mut group, now, 0), count_admitted(&mut unused_group, now, 0));
+}
+
+#[test]
+fn groups_share_a_lossy_link_until_one_is_stopped() {
+    let [mut group, mut other] = two_groups();
+    for queue in [&mut group, &mut other] {
+        queue.window.path.steady_state_rate = NonZeroU64::new(200_000);
+    }
+    // Half a second of the link.
+    assert_eq!(count_admitted(&mut other, Time::ZERO, 2_000), 51);
+    let beside_other = count_admitted(&mut group, Time::ZERO, 2_000);
+    assert!(beside_other < 10, "{beside_other}");
+    drop(other);
+    assert_eq!(group.judge(Time::ZERO, &call_of(2_000), Time::ZERO + SECOND), Verdict::Admit);
+}
+
+#[test]
+fn a_call_that_has_waited_is_not_started_behind_a_longer_queue_of_bytes() {
+    let mut admission = CallQueue::new(Arc::default());
+    let (body_bytes, now) = (32_000, Time::ZERO + 500 * MS);
+    for id in 0..35 {
+        admission.on_admitted(Time::ZERO, CallId(id), body_bytes, Time::ZERO + SECOND);
+    }
+    admission.window.note_timeout(SECOND);
+    // The link has carried 40 calls per second, so the other 15 need 375 ms.
+    for id in 0..20 {
+        admission.on_ended(now, CallId(id), true);
+    }
+    admission.on_batch_ended(now, 0);
+    assert!(admission.window.has_room(body_bytes, now + 500 * MS));
+    assert!(!admission.window.has_room(body_bytes, now + 300 * MS));
 }
 
 #[test]

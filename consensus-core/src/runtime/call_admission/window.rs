@@ -11,11 +11,11 @@
 //! retries add to the load. Frequent conflicts among many calls therefore count as overload too.
 
 use super::{
+    host::HostShare,
     path::{LATENCY_ALLOWED_MIN, PROMPT_LATENCY, Path, ROUND_MIN, Round},
     work::Work,
 };
 use crate::Time;
-use alloc::sync::{Arc, Weak};
 use core::{mem, time::Duration};
 
 /// Up to this much, nothing is held back, unless the calls are [slow](Window::minimum).
@@ -62,13 +62,13 @@ pub(in crate::runtime) struct Window {
     allowed_latency: Duration,
     /// Whether calls were late in the last round, or more were offered than fit their timeout.
     is_overloaded: bool,
-    /// Whether the latency has ever been too high.
-    has_been_late: bool,
     /// Whether the latency has risen under load since the window was last idle.
     has_seen_queue: bool,
-    /// This kind's part of [`BusyWindows`](super::BusyWindows), and this window's reference to it.
-    busy_windows: Arc<()>,
-    busy_mark: Option<Weak<()>>,
+    /// Whether the latency has ever been too high.
+    has_been_late: bool,
+    /// Until then, the host may have this many times [`LIMIT_MIN`] open.
+    initial_factor: f64,
+    host: HostShare,
     pub(super) open: Work,
     /// The total since the start.
     completed: Work,
@@ -79,51 +79,59 @@ pub(in crate::runtime) struct Window {
 }
 
 impl Window {
-    pub(super) fn new(busy_windows: Arc<()>) -> Self {
-        Self { allowed_latency: ROUND_MIN, busy_windows, ..Self::default() }
+    pub(super) fn new(host: HostShare) -> Self {
+        Self { allowed_latency: ROUND_MIN, host, ..Self::default() }
     }
 
     /// Whether a call of this size and deadline may be admitted.
     pub(super) fn has_room(&self, body_bytes: usize, deadline: Time) -> bool {
-        let mut limit = self.limit;
+        let time_left = deadline.since(self.last_progress_at);
+        // A call that has waited gets no less room, or a window that is still growing would starve it.
+        let seconds = time_left.max(self.path.timeout).as_secs_f64();
+        let mut limit = self.limit();
         if self.is_lenient() {
-            // A call that has waited gets no less room, or a window that is still growing would starve it.
-            let time = deadline.since(self.last_progress_at).max(self.path.timeout);
-            let fitting = self.path.capacity * time.as_secs_f64();
+            let mut fitting = self.path.capacity * seconds;
+            if self.path.latency > self.allowed_latency {
+                // A full link carries its bytes in order, so the call would only be late behind more.
+                fitting.bytes = self.path.capacity.bytes * time_left.as_secs_f64();
+            }
             let burst_end = self.round.initial + self.path.capacity * BURST_SECONDS_MAX;
             limit = limit.max(fitting.min(burst_end));
         }
+        // A lossy link is fast at first, so its measured capacity cannot be trusted.
+        if self.path.lossy_seconds(self.host.total_bytes()) > seconds {
+            limit = self.minimum();
+        }
         // Small calls do not take the places of the few large ones that are always admitted.
-        let large_calls = || Work::of_call(body_bytes) * self.calls_min();
-        self.open.is_below(limit)
+        self.open.is_below(limit.max(Work::of_call(body_bytes) * self.calls_min()))
             || self.is_stalled
-            || self.open.is_below(limit.max(self.minimum()).max(large_calls()))
             || self.open.calls < self.calls_min()
+    }
+
+    /// The limit, with this window's shares of the host. They change with the number of groups that have open calls.
+    fn limit(&self) -> Work {
+        let factor = if self.has_been_late { 0.0 } else { self.initial_factor };
+        self.limit.max(self.minimum()).max(LIMIT_MIN * (factor / self.host.sharer_count() as f64))
     }
 
     /// Whether only bytes fill the window, and calls of this size add hardly any.
     pub(super) fn has_room_beside_larger_calls(&self, body_bytes: usize) -> bool {
-        let (minimum, limit) = (self.minimum(), self.limit.max(self.minimum()));
+        let (minimum, limit) = (self.minimum(), self.limit());
         let equal_calls = Work::of_call(body_bytes) * (self.open.calls + 1.0);
         self.open.bytes >= limit.bytes
             && equal_calls.is_below(Work { calls: limit.calls, ..minimum })
     }
 
-    /// The groups of a host share their links and their disk, so a minimum for each would add up to a
-    /// long queue.
-    fn sharer_count(&self) -> usize {
-        Arc::weak_count(&self.busy_windows).max(1)
-    }
-
     fn calls_min(&self) -> f64 {
-        OPEN_CALLS_MIN.div_ceil(self.sharer_count()) as f64
+        OPEN_CALLS_MIN.div_ceil(self.host.sharer_count()) as f64
     }
 
-    /// This window's share of [`LIMIT_MIN`]. That many calls may take an application many seconds, so
+    /// This window's share of [`LIMIT_MIN`]: a whole one for each group would add up to a long queue.
+    /// That many calls may take an application many seconds, so
     /// once calls have been late, only those count that take a small part of the timeout. The same holds
     /// while calls queue on a path that the smallest window would fill.
     fn minimum(&self) -> Work {
-        let mut minimum = LIMIT_MIN * (1.0 / self.sharer_count() as f64);
+        let mut minimum = LIMIT_MIN * (1.0 / self.host.sharer_count() as f64);
         let is_narrow = self.path.work_for(self.path.lowest_latency.get()).calls < self.calls_min();
         if self.has_been_late || is_narrow && self.path.latency > self.allowed_latency {
             minimum.calls = minimum.calls.min(self.path.work_for(self.path.timeout / 6).calls);
@@ -156,7 +164,7 @@ impl Window {
     /// during every round trip.
     pub(super) fn gap_after_burst(&self, earlier: Work) -> Option<Duration> {
         let gap = self.path.round_trip.min(self.path.latency) / 8;
-        let burst_max = self.limit.max(LIMIT_MIN).max(earlier) * 0.25;
+        let burst_max = self.limit().max(LIMIT_MIN).max(earlier) * 0.25;
         (gap >= GAP_MIN && !(self.open - earlier).is_below(burst_max)).then_some(gap)
     }
 
@@ -176,9 +184,12 @@ impl Window {
         self.is_overloaded && !self.is_empty() && timeout < latency * 5 / 4
     }
 
-    /// How long a call may take if `held` more were open. `None` under overload, or without a measured rate.
-    pub(super) fn latency_without_limit(&self, held: usize) -> Option<Duration> {
-        let seconds = (self.open.calls + held as f64) / self.path.reliable(self.path.rate).calls;
+    /// How long a call may take if `held` were open too. `None` under overload, or without a measured rate.
+    pub(super) fn latency_without_limit(&self, held: Work) -> Option<Duration> {
+        let seconds = (self.open.calls + held.calls) / self.path.rate.calls;
+        // The other groups probably hold as much.
+        let bytes = self.host.total_bytes() + held.bytes * self.host.sharer_count() as f64;
+        let seconds = seconds.max(self.path.lossy_seconds(bytes));
         // Calls with a timeout of less than a round would all be late before the overload is noticed.
         let seconds = seconds.max(ROUND_MIN.as_secs_f64());
         let is_overloaded = self.is_overloaded || self.round.has_late_calls;
@@ -202,8 +213,8 @@ impl Window {
             // An idle time would lower the measured rate.
             self.round = Round::new(now, self.open, self.completed);
         }
-        self.busy_mark.get_or_insert_with(|| Arc::downgrade(&self.busy_windows));
         self.open = self.open + work;
+        self.host.set(self.open);
         self.round.peak = self.round.peak.max(self.open);
         (self.last_progress_at, self.is_stalled) = (now, false);
         Charge { admitted_at: now, deadline, work, completed_before: self.completed }
@@ -222,7 +233,7 @@ impl Window {
             }
         }
         self.open = self.open - work;
-        self.busy_mark.take_if(|_| self.open.calls == 0.0);
+        self.host.set(self.open);
         self.last_progress_at = now;
         if !has_result {
             return;
@@ -236,8 +247,7 @@ impl Window {
         self.last_result_at = Some(now);
         // Growing only between rounds would take long: double, like TCP's slow start.
         if self.record_latency(admitted_at, now.since(admitted_at)) && self.round.was_full {
-            let previous_limit = self.limit.max(self.minimum());
-            self.limit = (previous_limit + work).min((self.open + work) * 2.0).max(self.limit);
+            self.limit = (self.limit() + work).min((self.open + work) * 2.0).max(self.limit);
         }
     }
 
@@ -261,11 +271,9 @@ impl Window {
     pub(in crate::runtime) fn fit_path(&mut self, round_trip: Duration, write_time: Duration) {
         (self.path.round_trip, self.path.write_time) = (round_trip + write_time, write_time);
         // A new leader has measured nothing. A long path holds more calls, and its window grows slowly.
-        if self.completed.calls == 0.0 && round_trip >= LATENCY_ALLOWED_MIN {
-            let factor = (round_trip.as_nanos() / LATENCY_ALLOWED_MIN.as_nanos()) as f64;
-            // The share shrinks as more groups get calls. Each seems to be alone while all are idle.
-            let sharer_count = Arc::weak_count(&self.busy_windows) + usize::from(self.is_empty());
-            self.limit = LIMIT_MIN * (factor / sharer_count as f64);
+        if self.path.rate.calls == 0.0 && round_trip >= LATENCY_ALLOWED_MIN {
+            let factor = round_trip.div_duration_f64(LATENCY_ALLOWED_MIN);
+            self.initial_factor = self.initial_factor.max(factor);
             // Until a call has been measured, the round trip stands for the base.
             self.allowed_latency = self.allowed_latency.max(2 * round_trip);
         }
@@ -313,7 +321,7 @@ impl Window {
             let step = self.path.work_for(allowed_latency - latency + allowed_latency / 8);
             // The latency shows a step only a round later, so whole steps would overshoot under overload.
             let step = if self.is_overloaded { step * 0.5 } else { step };
-            self.limit = self.limit.max(self.minimum()) + step;
+            self.limit = self.limit() + step;
         } else if latency > allowed_latency && !self.is_lenient() {
             self.has_been_late = true;
             if self.exceeds_minimum(round.peak) {
@@ -359,7 +367,7 @@ impl Window {
             // This is the base. A lost packet delays the calls behind it by a round trip, which is no queue.
             self.allowed_latency = latency * 3 / 2 + allowance / 2 + self.path.round_trip;
             // The queue of another group cannot be ruled out.
-            if self.sharer_count() == 1 && self.path.has_slowed() {
+            if self.host.sharer_count() == 1 && self.path.has_slowed() {
                 self.accept_slower_path(now, round, previous_latency);
             }
         }
