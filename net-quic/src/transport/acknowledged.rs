@@ -299,7 +299,7 @@ impl Controller for CountingController {
         let before = self.sample(now);
         self.delivery.on_loss(lost_bytes);
         self.delay_at_loss.send_replace(self.delay_of_lost_packet());
-        self.pacer.on_lost(lost_bytes);
+        self.pacer.in_flight_bytes = self.pacer.in_flight_bytes.saturating_sub(lost_bytes);
         self.inner.on_congestion_event(now, sent, is_persistent, lost_bytes);
         if before.has_queue() {
             self.pacer.has_overflowed = true;

@@ -83,10 +83,6 @@ impl Pacer {
         }
     }
 
-    pub(super) const fn on_lost(&mut self, bytes: u64) {
-        self.in_flight_bytes = self.in_flight_bytes.saturating_sub(bytes);
-    }
-
     pub(super) fn on_sent(&mut self, now: Instant, bytes: u64) {
         self.in_flight_bytes += bytes;
         if let Some(interval) = self.interval {

@@ -3,10 +3,7 @@
 use super::{ServiceRunner, pending_calls::slot_index};
 use crate::{
     Algorithm, Sequence, Time,
-    runtime::{
-        call_admission::{CallQueue, Verdict},
-        handle::QueuedCall,
-    },
+    runtime::{call_admission::Verdict, handle::QueuedCall},
     service::{Answer, CallId, Refusal},
 };
 use alloc::vec::Vec;
@@ -14,7 +11,7 @@ use core::{num::NonZeroU64, time::Duration};
 
 impl<A: Algorithm> ServiceRunner<A> {
     pub(super) fn held_count(&self) -> usize {
-        self.admission.iter().map(CallQueue::held_count).sum()
+        self.admission.iter().map(|queue| queue.held.calls as usize).sum()
     }
 
     /// Passes the latest measurements of the links and the disk to the windows.
@@ -48,7 +45,7 @@ impl<A: Algorithm> ServiceRunner<A> {
         {
             return self.handle_call(now, queued_call, Some((queue_index, deadline)));
         }
-        let held_bytes: usize = self.admission.iter().map(CallQueue::held_bytes).sum();
+        let held_bytes: usize = self.admission.iter().map(|queue| queue.held.bytes as usize).sum();
         let is_full = self.open_call_count + self.held_count() >= self.calls.open_limit()
             || held_bytes >= self.calls.queued_bytes_max();
         let queue = &mut self.admission[queue_index];
@@ -69,7 +66,7 @@ impl<A: Algorithm> ServiceRunner<A> {
             return self.reject_all_held(Refusal::ShuttingDown);
         }
         for queue_index in 0..self.admission.len() {
-            if self.admission[queue_index].held_count() == 0 {
+            if self.admission[queue_index].held.calls == 0.0 {
                 continue;
             }
             let (due_calls, late_ids) = self.admission[queue_index].expire(now);

@@ -1,30 +1,33 @@
 //! What the groups of a host have open together. They share its links and its disk.
 
-use super::work::Work;
+use super::{CallQueue, work::Work};
 use alloc::sync::{Arc, Weak};
-use core::{
-    mem,
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
-};
+use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// One window's part of the open calls of one kind.
+/// For each kind of call, the open bytes of all windows. Each holds a weak reference while it has open calls.
+#[derive(Clone, Debug, Default)]
+pub(in crate::runtime) struct BusyWindows([Arc<AtomicU64>; 3]);
+
+impl BusyWindows {
+    /// One group's queues for writes, reads and the openings of sessions, in this order.
+    pub(in crate::runtime) fn new_queues(&self) -> [CallQueue; 3] {
+        let share = |total_bytes| HostShare { total_bytes, busy_mark: None, own_bytes: 0 };
+        self.0.clone().map(share).map(CallQueue::new)
+    }
+}
+
+/// One window's part of [`BusyWindows`].
 #[derive(Debug, Default)]
 pub(super) struct HostShare {
-    /// The open bytes of all windows. Each holds a weak reference while it has open calls.
     total_bytes: Arc<AtomicU64>,
     busy_mark: Option<Weak<AtomicU64>>,
     own_bytes: u64,
 }
 
 impl HostShare {
-    pub(super) const fn new(total_bytes: Arc<AtomicU64>) -> Self {
-        Self { total_bytes, busy_mark: None, own_bytes: 0 }
-    }
-
-    /// Notes what this window has open.
-    pub(super) fn set(&mut self, open: Work) {
-        let earlier_bytes = mem::replace(&mut self.own_bytes, open.bytes as u64);
-        self.total_bytes.fetch_add(self.own_bytes.wrapping_sub(earlier_bytes), Relaxed);
+    pub(super) fn set_open(&mut self, open: Work) {
+        self.total_bytes.fetch_add((open.bytes as u64).wrapping_sub(self.own_bytes), Relaxed);
+        self.own_bytes = open.bytes as u64;
         if self.busy_mark.is_some() != (open.calls > 0.0) {
             self.busy_mark = (open.calls > 0.0).then(|| Arc::downgrade(&self.total_bytes));
         }
@@ -42,6 +45,6 @@ impl HostShare {
 
 impl Drop for HostShare {
     fn drop(&mut self) {
-        self.total_bytes.fetch_sub(self.own_bytes, Relaxed);
+        self.set_open(Work::default());
     }
 }

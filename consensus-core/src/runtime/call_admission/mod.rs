@@ -51,10 +51,7 @@ mod tests;
 mod window;
 mod work;
 
-pub(super) use queue::CallQueue;
-
-use alloc::sync::Arc;
-use core::sync::atomic::AtomicU64;
+pub(super) use {host::BusyWindows, queue::CallQueue};
 
 /// What to do with a new call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -62,15 +59,4 @@ pub(super) enum Verdict {
     Admit,
     Hold,
     Reject,
-}
-
-/// What the windows of one [host] have open, for each kind of call.
-#[derive(Clone, Debug, Default)]
-pub(super) struct BusyWindows([Arc<AtomicU64>; 3]);
-
-impl BusyWindows {
-    /// One group's queues for writes, reads and the openings of sessions, in this order.
-    pub(super) fn new_queues(&self) -> [CallQueue; 3] {
-        self.0.clone().map(CallQueue::new)
-    }
 }

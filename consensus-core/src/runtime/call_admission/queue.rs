@@ -13,10 +13,9 @@ use crate::{
 };
 use alloc::{
     collections::{BTreeMap, VecDeque},
-    sync::Arc,
     vec::Vec,
 };
-use core::{mem, sync::atomic::AtomicU64, time::Duration};
+use core::{mem, time::Duration};
 
 /// The waiting calls are searched for late ones at most this often.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -35,14 +34,9 @@ fn flow_of(call: &QueuedCall) -> Flow {
 struct HeldCall {
     call: QueuedCall,
     arrived_at: Time,
-    deadline: Time,
-}
-
-impl HeldCall {
     /// When half of the timeout has passed.
-    fn halftime(&self) -> Time {
-        self.arrived_at + self.deadline.since(self.arrived_at) / 2
-    }
+    halftime: Time,
+    deadline: Time,
 }
 
 #[derive(Debug, Default)]
@@ -57,8 +51,8 @@ pub(in crate::runtime) struct CallQueue {
     /// The work admitted in the current turn, and in the one before.
     turn: Work,
     previous_turn: Work,
-    held_count: usize,
-    held_bytes: usize,
+    /// The waiting calls.
+    pub(in crate::runtime) held: Work,
     /// No waiting call has an earlier [halftime](HeldCall::halftime).
     earliest_halftime: Time,
     last_expiry_at: Time,
@@ -71,21 +65,8 @@ pub(in crate::runtime) struct CallQueue {
 }
 
 impl CallQueue {
-    pub(super) fn new(host_bytes: Arc<AtomicU64>) -> Self {
-        Self { window: Window::new(HostShare::new(host_bytes)), ..Self::default() }
-    }
-
-    pub(in crate::runtime) const fn held_count(&self) -> usize {
-        self.held_count
-    }
-
-    /// The total size of the waiting calls' bodies.
-    pub(in crate::runtime) const fn held_bytes(&self) -> usize {
-        self.held_bytes
-    }
-
-    const fn held(&self) -> Work {
-        Work { calls: self.held_count as f64, bytes: self.held_bytes as f64 }
+    pub(super) fn new(host: HostShare) -> Self {
+        Self { window: Window::new(host), ..Self::default() }
     }
 
     pub(in crate::runtime) fn holds_calls_like(&self, call: &QueuedCall) -> bool {
@@ -110,7 +91,7 @@ impl CallQueue {
         deadline: Time,
     ) -> Verdict {
         let (body_bytes, timeout) = (call.call.body.len(), deadline.since(now));
-        let has_room = self.held_count == 0 && self.window.has_room(body_bytes, deadline)
+        let has_room = self.queues.is_empty() && self.window.has_room(body_bytes, deadline)
             || self.window.has_room_beside_larger_calls(body_bytes);
         if !has_room || self.window.would_be_wasted(timeout) {
             self.window.round.was_full = true;
@@ -119,7 +100,7 @@ impl CallQueue {
                 return Verdict::Reject;
             }
             // As in FQ-CoDel, a flow without a queue goes first. It does not wait for a drain either.
-            let may_overtake = self.held_count > 0 && self.overtaking_call.is_none();
+            let may_overtake = self.held.calls > 0.0 && self.overtaking_call.is_none();
             if !may_overtake || self.holds_calls_like(call) {
                 return Verdict::Hold;
             }
@@ -129,18 +110,16 @@ impl CallQueue {
     }
 
     pub(in crate::runtime) fn hold(&mut self, now: Time, call: QueuedCall, deadline: Time) {
-        let (flow, body_bytes) = (flow_of(&call), call.call.body.len());
-        let held = HeldCall { call, arrived_at: now, deadline };
-        if self.held_count == 0 || held.halftime() < self.earliest_halftime {
-            self.earliest_halftime = held.halftime();
+        let (flow, halftime) = (flow_of(&call), now + deadline.since(now) / 2);
+        if self.queues.is_empty() || halftime < self.earliest_halftime {
+            self.earliest_halftime = halftime;
         }
-        self.held_count += 1;
-        self.held_bytes += body_bytes;
+        self.held = self.held + Work::of_call(call.call.body.len());
         let queue = self.queues.entry(flow).or_default();
         if queue.is_empty() {
             self.turns.push_back(flow);
         }
-        queue.push_back(held);
+        queue.push_back(HeldCall { call, arrived_at: now, halftime, deadline });
     }
 
     /// Takes the waiting call whose turn it is, if the window has room.
@@ -162,13 +141,15 @@ impl CallQueue {
         // waste it. The newest has time to spare.
         let wait_max = queue.back()?.deadline.since(now + self.window.time_needed());
         // The flows take turns, so a short queue is served soon however long the others are.
-        let calls_ahead = self.held_count.min(queue.len() * flow_count);
-        let work_ahead = Work::of_call(self.held_bytes / self.held_count) * calls_ahead as f64;
-        let is_too_long = self.window.takes_longer(work_ahead, wait_max * 3 / 2);
-        let HeldCall { call, arrived_at, deadline } =
+        let calls_ahead = self.held.calls.min((queue.len() * flow_count) as f64);
+        let work_ahead = Work::of_call((self.held.bytes / self.held.calls) as usize) * calls_ahead;
+        let work_max = self.window.path.work_for(wait_max * 3 / 2);
+        let is_too_long = self.window.path.rate.calls > 0.0 && work_ahead.cost() > work_max.cost();
+        let HeldCall { call, arrived_at, deadline, .. } =
             if is_too_long { queue.pop_back()? } else { queue.pop_front()? };
         self.window.note_timeout(deadline.since(arrived_at));
-        self.turn = self.turn + Work::of_call(call.call.body.len());
+        let work = Work::of_call(call.call.body.len());
+        (self.turn, self.held) = (self.turn + work, self.held - work);
         let was_last_call = queue.is_empty();
         if was_last_call || self.is_turn_over() {
             self.previous_turn = mem::take(&mut self.turn);
@@ -178,8 +159,6 @@ impl CallQueue {
             self.turns.pop_back();
             self.queues.remove(&flow);
         }
-        self.held_count -= 1;
-        self.held_bytes -= call.call.body.len();
         Some(call)
     }
 
@@ -195,12 +174,12 @@ impl CallQueue {
 
     /// When [`expire`](Self::expire) next has something to do.
     pub(in crate::runtime) fn next_wake(&self) -> Option<Time> {
-        let wake = (self.held_count > 0).then(|| self.next_expiry().min(self.window.stalls_at()));
+        let wake = (self.held.calls > 0.0).then(|| self.next_expiry().min(self.window.stalls_at()));
         wake.map(|at| self.paused_until.map_or(at, |until| until.min(at)))
     }
 
     fn next_expiry(&self) -> Time {
-        let latency = self.window.latency_without_limit(self.held()).unwrap_or_default();
+        let latency = self.window.latency_without_limit(self.held).unwrap_or_default();
         let lead = self.window.time_needed().max(latency / 2);
         let expires_in = self.earliest_halftime.since(Time::ZERO + lead);
         (Time::ZERO + expires_in).max(self.last_expiry_at + EXPIRY_INTERVAL)
@@ -219,19 +198,17 @@ impl CallQueue {
         self.last_expiry_at = now;
         let finishes_at = now + self.window.time_needed();
         let mut due_calls = Vec::new();
-        if let Some(latency) = self.window.latency_without_limit(self.held()) {
+        if let Some(latency) = self.window.latency_without_limit(self.held) {
             // A lenient window has a long queue of its own, so a call may use only half of its spare time here.
             let is_lenient = self.window.is_lenient();
             let lead = if is_lenient { latency / 2 } else { Duration::ZERO };
             // However long a call has waited, it is served after the open ones.
-            let earliest =
-                now + self.window.latency_without_limit(Work::default()).unwrap_or(latency);
+            let open_time = self.window.latency_without_limit(Work::default()).unwrap_or(latency);
             due_calls = self.remove_calls(|held| {
                 let served_at = held.arrived_at + latency;
-                let is_overtaken =
-                    held.halftime() <= now + lead && (is_lenient || served_at <= now);
+                let is_overtaken = held.halftime <= now + lead && (is_lenient || served_at <= now);
                 (is_overtaken || held.deadline <= finishes_at)
-                    && earliest.max(served_at) < held.deadline
+                    && served_at.max(now + open_time) < held.deadline
             });
         }
         let late_ids = self.remove_held(|_, deadline| deadline <= finishes_at);
@@ -259,10 +236,10 @@ impl CallQueue {
         }
         self.queues.retain(|_, queue| !queue.is_empty());
         self.turns.retain(|flow| self.queues.contains_key(flow));
-        let halftimes = self.queues.values().flatten().map(HeldCall::halftime);
+        let halftimes = self.queues.values().flatten().map(|held| held.halftime);
         self.earliest_halftime = halftimes.min().unwrap_or(Time::from_nanos(u64::MAX));
-        self.held_count -= removed_calls.len();
-        self.held_bytes -= removed_calls.iter().map(|held| held.call.body.len()).sum::<usize>();
+        let removed_work = removed_calls.iter().map(|held| Work::of_call(held.call.body.len()));
+        self.held = removed_work.fold(self.held, |held, work| held - work);
         removed_calls
     }
 
@@ -279,7 +256,7 @@ impl CallQueue {
         if self.charges.len() <= index {
             self.charges.resize(index + 1, None);
         }
-        if self.held_count > 0 && !self.window.has_room(body_bytes, deadline) {
+        if self.held.calls > 0.0 && !self.window.has_room(body_bytes, deadline) {
             self.overtaking_call.get_or_insert(id);
         }
         self.charges[index] = Some(self.window.admit(now, Work::of_call(body_bytes), deadline));
@@ -303,6 +280,6 @@ impl CallQueue {
     /// Ends a batch of calls to [`on_ended`](Self::on_ended). `conflict_count` is the service's
     /// [total](crate::service::Service::conflict_count).
     pub(in crate::runtime) fn on_batch_ended(&mut self, now: Time, conflict_count: u64) {
-        self.window.adjust(now, self.held_count, conflict_count);
+        self.window.adjust(now, self.held.calls, conflict_count);
     }
 }

@@ -1,12 +1,12 @@
 //! The rule against a model of a service: one bottleneck, followed by a fixed delay.
 
-use super::{CallQueue, Verdict};
+use super::{BusyWindows, CallQueue, Verdict};
 use crate::{
     ClientId, Sequence, Time,
     runtime::{CallOptions, handle::QueuedCall},
     service::{Call, CallId},
 };
-use alloc::{collections::BTreeSet, sync::Arc, vec, vec::Vec};
+use alloc::{collections::BTreeSet, vec, vec::Vec};
 use bytes::Bytes;
 use core::{num::NonZeroU64, time::Duration};
 
@@ -73,6 +73,11 @@ fn queued_call(id: CallId, source: usize, body: Bytes) -> QueuedCall {
     QueuedCall { call, options, manage_request: None, accepted_at: None }
 }
 
+fn write_queue(host: &BusyWindows) -> CallQueue {
+    let [queue, ..] = host.new_queues();
+    queue
+}
+
 fn call_of(body_bytes: usize) -> QueuedCall {
     queued_call(CallId(0), 0, vec![0; body_bytes].into())
 }
@@ -109,9 +114,8 @@ fn simulate(
 ) -> Vec<Outcome> {
     let source_of: Vec<_> =
         sources.iter().enumerate().flat_map(|(i, source)| vec![i; source.callers]).collect();
-    let busy_windows = Arc::default();
-    let mut groups: Vec<_> =
-        (0..group_count).map(|_| CallQueue::new(Arc::clone(&busy_windows))).collect();
+    let busy_windows = BusyWindows::default();
+    let mut groups: Vec<_> = (0..group_count).map(|_| write_queue(&busy_windows)).collect();
     let mut outcomes = vec![Outcome::default(); sources.len()];
     let mut started_at = vec![Time::ZERO; source_of.len()];
     let mut idle_callers: Vec<_> = (0..source_of.len()).collect();
@@ -304,7 +308,7 @@ fn a_falling_capacity_does_not_make_the_whole_queue_late() {
 /// Keeps 200 calls with a timeout of 1 s open, while their latency rises from 90 to 650 ms. If `has_stuck_call`,
 /// one more is open all that time. Returns whether the window stays lenient.
 fn stays_lenient_on_a_slower_path(write_time: Duration, has_stuck_call: bool) -> bool {
-    let mut queue = CallQueue::new(Arc::default());
+    let mut queue = write_queue(&BusyWindows::default());
     queue.window.fit_path(MS, write_time);
     let mut now = Time::ZERO;
     let admit = |queue: &mut CallQueue, now: Time, id| {
@@ -372,7 +376,7 @@ fn conflicts_do_not_throttle_a_long_link() {
 
 #[test]
 fn aborts_do_not_open_the_window_to_more_locks() {
-    let mut admission = CallQueue::new(Arc::default());
+    let mut admission = write_queue(&BusyWindows::default());
     let deadline = Time::ZERO + 5 * SECOND;
     (0..50).for_each(|id| admission.on_admitted(Time::ZERO, CallId(id), 0, deadline));
     let mut now = Time::ZERO + 400 * MS;
@@ -390,7 +394,7 @@ fn aborts_do_not_open_the_window_to_more_locks() {
 
 #[test]
 fn a_window_that_completes_at_once_is_refilled_in_parts() {
-    let mut admission = CallQueue::new(Arc::default());
+    let mut admission = write_queue(&BusyWindows::default());
     let round_trip = 400 * MS;
     admission.window.fit_path(round_trip, Duration::ZERO);
     admission.on_admitted(Time::ZERO, CallId(0), 0, Time::ZERO + SECOND);
@@ -417,7 +421,7 @@ fn a_window_that_completes_at_once_is_refilled_in_parts() {
 #[test]
 fn only_a_queue_that_is_far_too_long_serves_its_newest_call() {
     for (held_count, first_id) in [(8, 0), (100, 99)] {
-        let mut admission = CallQueue::new(Arc::default());
+        let mut admission = write_queue(&BusyWindows::default());
         // Ten calls per second, although more are waiting.
         let mut now = Time::ZERO;
         for _ in 0..2 {
@@ -436,7 +440,7 @@ fn only_a_queue_that_is_far_too_long_serves_its_newest_call() {
 
 #[test]
 fn a_turn_of_small_calls_matches_the_bytes_of_a_large_one() {
-    let mut admission = CallQueue::new(Arc::default());
+    let mut admission = write_queue(&BusyWindows::default());
     for (ids, body_bytes) in [(0..2, 100_000), (10..40, 10_000)] {
         for id in ids {
             let call = queued_call(CallId(id), 0, vec![0; body_bytes].into());
@@ -450,7 +454,7 @@ fn a_turn_of_small_calls_matches_the_bytes_of_a_large_one() {
 #[test]
 fn many_sources_get_longer_turns_in_a_wide_window() {
     for (open_count, expected_ids) in [(1, [0, 10, 20, 30, 40, 50]), (96, [0, 1, 2, 10, 11, 12])] {
-        let mut admission = CallQueue::new(Arc::default());
+        let mut admission = write_queue(&BusyWindows::default());
         admission.window.fit_path(400 * MS, Duration::ZERO);
         (0..open_count).for_each(|id| {
             admission.on_admitted(Time::ZERO, CallId(100 + id), 0, Time::ZERO + SECOND)
@@ -477,9 +481,8 @@ fn count_admitted(admission: &mut CallQueue, now: Time, body_bytes: usize) -> us
 #[test]
 fn new_groups_on_a_long_link_together_start_about_as_much_as_one() {
     let admitted_count = |group_count: u64| {
-        let busy_windows = Arc::default();
-        let mut groups: Vec<_> =
-            (0..group_count).map(|_| CallQueue::new(Arc::clone(&busy_windows))).collect();
+        let busy_windows = BusyWindows::default();
+        let mut groups: Vec<_> = (0..group_count).map(|_| write_queue(&busy_windows)).collect();
         groups.iter_mut().for_each(|group| group.window.fit_path(400 * MS, Duration::ZERO));
         let is_admitted = |id: &u64| {
             let (group, deadline) = (&mut groups[(id % group_count) as usize], Time::ZERO + SECOND);
@@ -497,9 +500,9 @@ fn new_groups_on_a_long_link_together_start_about_as_much_as_one() {
 
 /// Two groups of one host, on a link with a round trip of 400 ms.
 fn two_groups() -> [CallQueue; 2] {
-    let host = Arc::default();
+    let host = BusyWindows::default();
     [(); 2].map(|()| {
-        let mut group = CallQueue::new(Arc::clone(&host));
+        let mut group = write_queue(&host);
         group.window.fit_path(400 * MS, Duration::ZERO);
         group
     })
@@ -536,7 +539,7 @@ fn groups_share_a_lossy_link_until_one_is_stopped() {
 
 #[test]
 fn a_call_that_has_waited_is_not_started_behind_a_longer_queue_of_bytes() {
-    let mut admission = CallQueue::new(Arc::default());
+    let mut admission = write_queue(&BusyWindows::default());
     let (body_bytes, now) = (32_000, Time::ZERO + 500 * MS);
     for id in 0..35 {
         admission.on_admitted(Time::ZERO, CallId(id), body_bytes, Time::ZERO + SECOND);
@@ -554,7 +557,7 @@ fn a_call_that_has_waited_is_not_started_behind_a_longer_queue_of_bytes() {
 #[test]
 fn a_window_that_has_carried_small_calls_admits_few_large_ones() {
     let admitted_count = |body_bytes| {
-        let mut admission = CallQueue::new(Arc::default());
+        let mut admission = write_queue(&BusyWindows::default());
         let mut now = Time::ZERO;
         for _ in 0..500 {
             assert_eq!(admission.judge(now, &call_of(0), now + SECOND), Verdict::Admit);
@@ -570,7 +573,7 @@ fn a_window_that_has_carried_small_calls_admits_few_large_ones() {
 
 #[test]
 fn patient_calls_start_in_bursts_of_two_seconds() {
-    let mut admission = CallQueue::new(Arc::default());
+    let mut admission = write_queue(&BusyWindows::default());
     let now = Time::ZERO + 100 * MS;
     (0..20).for_each(|id| admission.on_admitted(Time::ZERO, CallId(id), 0, now + SECOND));
     (0..20).for_each(|id| _ = admission.on_ended(now, CallId(id), true));
@@ -587,7 +590,7 @@ fn patient_calls_start_in_bursts_of_two_seconds() {
 #[test]
 fn small_calls_do_not_wait_for_the_bytes_of_large_ones() {
     let admitted_count = |body_bytes| {
-        let mut admission = CallQueue::new(Arc::default());
+        let mut admission = write_queue(&BusyWindows::default());
         (0..4).for_each(|id| {
             admission.on_admitted(Time::ZERO, CallId(1_000 + id), 1 << 20, Time::ZERO + SECOND)
         });
@@ -599,7 +602,7 @@ fn small_calls_do_not_wait_for_the_bytes_of_large_ones() {
 #[test]
 fn small_calls_do_not_take_the_places_of_large_ones() {
     let admitted_count = |small_count| {
-        let mut admission = CallQueue::new(Arc::default());
+        let mut admission = write_queue(&BusyWindows::default());
         (0..small_count).for_each(|id| {
             admission.on_admitted(Time::ZERO, CallId(1_000 + id), 16, Time::ZERO + SECOND)
         });
@@ -625,7 +628,7 @@ fn a_disk_that_takes_most_of_the_timeout_keeps_its_rate() {
 #[test]
 fn small_calls_among_large_ones_reserve_no_room_for_more_large_ones() {
     let admitted_count = |small_count| {
-        let mut admission = CallQueue::new(Arc::default());
+        let mut admission = write_queue(&BusyWindows::default());
         let mut now = Time::ZERO;
         for _ in 0..20 {
             for body_bytes in core::iter::repeat_n(0, small_count).chain([2_000; 4]) {
@@ -648,7 +651,7 @@ fn small_calls_among_large_ones_reserve_no_room_for_more_large_ones() {
 /// The decisions of transactions wait behind the payloads of later ones, and then arrive together.
 #[test]
 fn calls_that_complete_together_do_not_inflate_the_rate() {
-    let mut admission = CallQueue::new(Arc::default());
+    let mut admission = write_queue(&BusyWindows::default());
     let mut now = Time::ZERO;
     (0..100).for_each(|id| admission.on_admitted(now, CallId(id), 2_000, now + SECOND));
     admission.window.note_timeout(SECOND);
@@ -667,7 +670,7 @@ fn calls_that_complete_together_do_not_inflate_the_rate() {
 
 #[test]
 fn the_latency_of_a_past_outage_rejects_no_calls() {
-    let mut admission = CallQueue::new(Arc::default());
+    let mut admission = write_queue(&BusyWindows::default());
     let mut now = Time::ZERO;
     let judge =
         |admission: &mut CallQueue, now| admission.judge(now, &call_of(8_000), now + SECOND);
@@ -847,7 +850,7 @@ fn stuck_calls_do_not_block_the_others() {
 /// An application that blocks its node: it takes no calls while it applies a batch, and responds at the end.
 /// Returns the share of its capacity that is served in time, in the second half of 30 s.
 fn goodput_of_blocking_application(call_time: Duration, factor: u32, timeout: Duration) -> f64 {
-    let mut queue = CallQueue::new(Arc::default());
+    let mut queue = write_queue(&BusyWindows::default());
     let mut now = Time::ZERO;
     // Sessions are opened in no time.
     for _ in 0..500 {

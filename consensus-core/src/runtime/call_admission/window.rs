@@ -126,10 +126,9 @@ impl Window {
         OPEN_CALLS_MIN.div_ceil(self.host.sharer_count()) as f64
     }
 
-    /// This window's share of [`LIMIT_MIN`]: a whole one for each group would add up to a long queue.
-    /// That many calls may take an application many seconds, so
-    /// once calls have been late, only those count that take a small part of the timeout. The same holds
-    /// while calls queue on a path that the smallest window would fill.
+    /// This window's share of [`LIMIT_MIN`]: a whole one for each group would add up to a long queue. That many calls
+    /// may take an application many seconds, so once calls have been late, only those count that take a small part of
+    /// the timeout. The same holds while calls queue on a path that the smallest window would fill.
     fn minimum(&self) -> Work {
         let mut minimum = LIMIT_MIN * (1.0 / self.host.sharer_count() as f64);
         let is_narrow = self.path.work_for(self.path.lowest_latency.get()).calls < self.calls_min();
@@ -196,11 +195,6 @@ impl Window {
         Duration::try_from_secs_f64(seconds).ok().filter(|_| !is_overloaded)
     }
 
-    /// Whether `work` is known to take longer than `time`.
-    pub(super) fn takes_longer(&self, work: Work, time: Duration) -> bool {
-        self.path.rate.calls > 0.0 && work.cost() > self.path.work_for(time).cost()
-    }
-
     /// Notes the time that an admitted call had left when it arrived.
     pub(super) fn note_timeout(&mut self, timeout: Duration) {
         let (mean, timeout) = (self.path.timeout, timeout.min(TIMEOUT_MAX));
@@ -208,13 +202,15 @@ impl Window {
     }
 
     pub(super) fn admit(&mut self, now: Time, work: Work, deadline: Time) -> Charge {
-        if self.is_idle(now) {
+        // Calls without a result do not end an idle time, because a follower rejects all its calls.
+        let last_result_age = self.last_result_at.map_or(Duration::MAX, |at| now.since(at));
+        if self.is_empty() && last_result_age >= self.allowed_latency {
             (self.phase, self.has_seen_queue) = (Phase::Lenient, false);
             // An idle time would lower the measured rate.
             self.round = Round::new(now, self.open, self.completed);
         }
         self.open = self.open + work;
-        self.host.set(self.open);
+        self.host.set_open(self.open);
         self.round.peak = self.round.peak.max(self.open);
         (self.last_progress_at, self.is_stalled) = (now, false);
         Charge { admitted_at: now, deadline, work, completed_before: self.completed }
@@ -233,7 +229,7 @@ impl Window {
             }
         }
         self.open = self.open - work;
-        self.host.set(self.open);
+        self.host.set_open(self.open);
         self.last_progress_at = now;
         if !has_result {
             return;
@@ -279,16 +275,10 @@ impl Window {
         }
     }
 
-    /// Calls without a result do not count, because a follower rejects all its calls.
-    fn is_idle(&self, now: Time) -> bool {
-        self.is_empty()
-            && self.last_result_at.is_none_or(|at| now.since(at) >= self.allowed_latency)
-    }
-
     /// Reconsiders the limit if a round is over. Takes the number of `held` calls, and the total of `conflicts`.
-    pub(super) fn adjust(&mut self, now: Time, held: usize, conflicts: u64) {
+    pub(super) fn adjust(&mut self, now: Time, held: f64, conflicts: u64) {
         // A round waits for the slower calls, unless there are none.
-        let has_calls = held > 0 || !self.is_empty();
+        let has_calls = held > 0.0 || !self.is_empty();
         let length = if has_calls { self.allowed_latency.max(ROUND_MIN) } else { ROUND_MIN };
         let elapsed = now.since(self.round.started_at);
         let is_over = elapsed >= length && self.round.completed.calls > 0.0;
@@ -334,17 +324,17 @@ impl Window {
     }
 
     /// Leaves the lenient phase on evidence of overload, and returns when that has passed.
-    fn choose_phase(&mut self, round: &Round, elapsed: Duration, held: usize, will_be_late: bool) {
+    fn choose_phase(&mut self, round: &Round, elapsed: Duration, held: f64, will_be_late: bool) {
         // A call that was rejected early would otherwise still be waiting.
         let rejected = round.rejected_count as f64 * self.time_needed().div_duration_f64(elapsed);
-        let demand = self.open.calls + held as f64 + rejected;
+        let demand = self.open.calls + held + rejected;
         let fitting = self.path.capacity.calls * self.path.timeout.as_secs_f64();
         // A lenient window may not have measured all its capacity yet, so it waits for a rejection.
         let exceeds_capacity = demand > fitting && (rejected > 0.0 || !self.is_lenient());
         self.is_overloaded = round.has_late_calls || exceeds_capacity;
         // Only a large queue is cut on suspicion. The rate of a few calls falls whenever another kind of call
         // takes its share. A burst that has just arrived and has found room has caused no conflicts.
-        let is_crowded = demand.min(round.initial.calls + held as f64) > LIMIT_MIN.calls;
+        let is_crowded = demand.min(round.initial.calls + held) > LIMIT_MIN.calls;
         let is_still_full = round.was_full && !self.is_lenient();
         let has_reason =
             self.is_overloaded || is_crowded && (will_be_late || self.path.has_conflicts);

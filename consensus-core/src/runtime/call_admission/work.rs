@@ -8,9 +8,9 @@ const CALL_BYTES: f64 = 256.0;
 /// Calls occupy an application, and their bytes occupy links and disks. Having carried many of one
 /// says nothing about the other, so each is counted and limited on its own.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Work {
-    pub(super) calls: f64,
-    pub(super) bytes: f64,
+pub(in crate::runtime) struct Work {
+    pub(in crate::runtime) calls: f64,
+    pub(in crate::runtime) bytes: f64,
 }
 
 impl Work {
