@@ -28,8 +28,6 @@ use tokio::sync::watch;
 const ASSUMED_BYTES: u64 = 14_720;
 /// A longer path is assumed to carry more in proportion, so that it starts no slower.
 const ASSUMED_ROUND: Duration = Duration::from_millis(20);
-/// A connection whose packets stay unacknowledged for this long may be losing them to its neighbours' queue.
-const STARVED_SILENCE: Duration = Duration::from_millis(200);
 
 /// The packets acknowledged on the connection's current path.
 pub(crate) fn packet_count(connection: &Connection) -> u64 {
@@ -112,7 +110,7 @@ impl<F: ControllerFactory> ControllerFactory for CountingFactory<F> {
             packet_count: 0,
             latest_round_trip: None,
             latest_ack_at: now,
-            last_idle_at: now,
+            smoothed_round_trip: Duration::ZERO,
             shortest_round_trip: Duration::ZERO,
             recent_round_trip: RecentMinimum::new(now),
             spread: RecentSpread::new(now),
@@ -170,8 +168,7 @@ struct CountingController {
     packet_count: u64,
     latest_round_trip: Option<Duration>,
     latest_ack_at: Instant,
-    /// When a packet was last sent with less than one in flight.
-    last_idle_at: Instant,
+    smoothed_round_trip: Duration,
     shortest_round_trip: Duration,
     recent_round_trip: RecentMinimum,
     spread: RecentSpread,
@@ -206,20 +203,6 @@ impl CountingController {
         }
     }
 
-    /// Asks the endpoint's other connections to leave gaps, if all recent packets may have been lost.
-    fn report_starvation(&mut self, now: Instant) {
-        if self.pacer.in_flight_bytes < self.pacer.packet_bytes {
-            self.last_idle_at = now;
-        }
-        let silence = now.saturating_duration_since(self.latest_ack_at.max(self.last_idle_at));
-        if silence > STARVED_SILENCE + 2 * self.shortest_round_trip {
-            // Each probe waits twice as long as the one before [RFC 9002, section 6.2.1].
-            let next_probe_at = now + (2 * silence).min(10 * STARVED_SILENCE);
-            let mut losses = self.uplink.losses();
-            losses.starved_until = losses.starved_until.max(Some(next_probe_at));
-        }
-    }
-
     fn assumed_bytes(&self) -> u64 {
         let assumed_rounds = self.shortest_round_trip.div_duration_f64(ASSUMED_ROUND).max(1.0);
         (ASSUMED_BYTES as f64 * assumed_rounds) as u64
@@ -240,7 +223,6 @@ impl CountingController {
 
 impl Controller for CountingController {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
-        self.report_starvation(now);
         self.pacer.on_sent(now, bytes);
         self.inner.on_sent(now, bytes, last_packet_number);
     }
@@ -258,7 +240,7 @@ impl Controller for CountingController {
         (self.latest_round_trip, self.latest_ack_at) = (Some(round_trip), now);
         self.recent_round_trip.add(now, round_trip);
         self.spread.add(now, round_trip);
-        self.shortest_round_trip = rtt.min();
+        (self.shortest_round_trip, self.smoothed_round_trip) = (rtt.min(), rtt.get());
         self.delivery.on_ack(now, sent, bytes);
         self.random_loss.on_ack();
         self.inner.on_ack(now, sent, bytes, app_limited, rtt);
@@ -278,15 +260,11 @@ impl Controller for CountingController {
             self.inner.on_congestion_event(now, sent, false, 0);
         }
         self.pacer.in_flight_bytes = in_flight;
-        self.pacer.set_pace(now, self.inner.window(), self.shortest_round_trip);
-        let sample = self.sample(now);
-        if self.pacer.has_overflowed
-            && sample.has_queue()
-            && self.uplink.losses().starved_until.is_some_and(|until| now < until)
-        {
-            let used_bytes = sample.window.min(self.delivery.previous_bytes);
-            self.pacer.pause(now, sample.queue_delay, used_bytes, self.shortest_round_trip);
-        }
+        // One packet that has missed the queue must not raise the pace.
+        let latest = self.latest_round_trip.unwrap_or_default();
+        let current = self.smoothed_round_trip.clamp(latest, 2 * latest);
+        self.pacer.set_pace(now, self.inner.window(), self.shortest_round_trip, current);
+        self.inner.on_mtu_update(self.pacer.unit_bytes as u16);
     }
 
     fn on_congestion_event(
@@ -298,17 +276,13 @@ impl Controller for CountingController {
     ) {
         let before = self.sample(now);
         self.delivery.on_loss(lost_bytes);
-        self.delay_at_loss.send_replace(self.delay_of_lost_packet());
+        // Pacing keeps the queue short, but the packet that reveals a loss and the new copy each wait for their turn.
+        let pacing_delay = 3 * self.pacer.jumbo_backlog(now).unwrap_or_default();
+        self.delay_at_loss.send_replace(self.delay_of_lost_packet().max(pacing_delay));
         self.pacer.in_flight_bytes = self.pacer.in_flight_bytes.saturating_sub(lost_bytes);
         self.inner.on_congestion_event(now, sent, is_persistent, lost_bytes);
         if before.has_queue() {
             self.pacer.has_overflowed = true;
-            self.pacer.pause(
-                now,
-                before.queue_delay,
-                self.inner.window(),
-                self.shortest_round_trip,
-            );
         } else {
             self.random_loss.on_loss();
         }
@@ -319,7 +293,7 @@ impl Controller for CountingController {
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
-        self.pacer.packet_bytes = new_mtu.into();
+        (self.pacer.packet_bytes, self.pacer.unit_bytes) = (new_mtu.into(), new_mtu.into());
         self.inner.on_mtu_update(new_mtu);
     }
 

@@ -31,36 +31,28 @@ impl Sample {
     }
 }
 
-/// What the connections of an endpoint have lost.
-#[derive(Debug, Default)]
-pub(super) struct Losses {
-    last: Option<Sample>,
-    /// Until when a connection that loses all its packets, and so learns of no loss, may send another.
-    pub(super) starved_until: Option<Instant>,
-}
-
 /// One connection's view of the losses of its endpoint. Each clone is for another connection.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Uplink {
-    losses: Arc<Mutex<Losses>>,
+    last_loss: Arc<Mutex<Option<Sample>>>,
     /// The time of the last loss that this connection has considered.
     seen_at: Option<Instant>,
 }
 
 impl Uplink {
-    pub(super) fn losses(&self) -> MutexGuard<'_, Losses> {
-        self.losses.lock().unwrap_or_else(PoisonError::into_inner)
+    fn last_loss(&self) -> MutexGuard<'_, Option<Sample>> {
+        self.last_loss.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Tells the other connections that this one has slowed down in a queue, from the state `before`.
     pub(super) fn report_loss(&mut self, before: Sample) {
-        self.losses().last = Some(before);
+        *self.last_loss() = Some(before);
         self.seen_at = Some(before.at);
     }
 
     /// Whether this connection should slow down for a new loss of another one. Without a queue, it takes no lock.
     pub(super) fn take_shared_loss(&mut self, own: Sample) -> bool {
-        let last_loss = own.has_queue().then(|| self.losses().last).flatten();
+        let last_loss = own.has_queue().then(|| *self.last_loss()).flatten();
         last_loss.is_some_and(|loss| {
             self.seen_at.replace(loss.at) != Some(loss.at)
                 && own.at <= loss.at + loss.queue_delay

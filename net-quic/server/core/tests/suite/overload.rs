@@ -322,6 +322,8 @@ const SEND_BUFFER_SEED: u64 = 390_070;
 const LATE_ARRIVALS_SEEDS: [u64; 2] = [390_053, 390_085];
 const STANDING_QUEUE_SEED: u64 = 450_189;
 const RESTORED_QUEUE_SEED: u64 = 330_181;
+/// For every kind of cluster: jumbo packets on a thin shared uplink, and on thin links that are full in both directions.
+const THIN_JUMBO_SEEDS: [u64; 2] = [680_094, 640_163];
 /// This seed, and every eighth after it, has an application that takes 10 to 100 ms per call.
 const SLOW_APPLICATION_SEED: u64 = 5;
 
@@ -333,7 +335,8 @@ fn survives_overload<A: Runnable>(
 ) {
     assert!(!has_groups || A::CONTRACT == Contract::ReplicatedLog);
     let mut failure_count = 0;
-    for seed in seeds("OVERLOAD_SEEDS", &[&[0, 1, 2], fixed_seeds].concat()) {
+    for seed in seeds("OVERLOAD_SEEDS", &[&[0, 1, 2][..], &THIN_JUMBO_SEEDS, fixed_seeds].concat())
+    {
         let result = Simulation::new(seed).check(async move |world| {
             let conditions = Conditions::draw(&world, seed);
             let changes = LeaderChanges::default();
