@@ -150,17 +150,17 @@ impl MultiPaxos {
             // The persistence gate holds this message until the acceptances are durable.
             effects.send(ballot.node, message);
         }
-        self.verify_chosen();
+        self.verify_chosen(self.leader_chosen);
     }
 
     /// Advances `chosen_index` toward the index that the leader has announced. A local entry is known to
     /// be the chosen value only if it was accepted under the leader's ballot.
     #[inline]
-    fn verify_chosen(&mut self) {
-        if self.leader_chosen <= self.chosen_index {
+    pub(crate) fn verify_chosen(&mut self, leader_chosen: Index) {
+        if leader_chosen <= self.chosen_index {
             return;
         }
-        let (first, leader_chosen) = (self.chosen_index.next(), self.leader_chosen);
+        let first = self.chosen_index.next();
         let chosen_index = if planted!(self.config.options, ChosenUnverified) {
             self.slots.filled_through(first, leader_chosen)
         } else {

@@ -422,6 +422,11 @@ impl MultiPaxos {
             status.promised = status.promised.max(peer_promise);
             status.chosen_index = status.chosen_index.max(peer_chosen);
         }
+        // On a full link, an accept's chosen index is a whole queue old, and the next leader would
+        // recover all slots since. This one has overtaken the accepts, so it shows no gap.
+        if peer_leader.node == from && peer_leader == self.promised {
+            self.verify_chosen(peer_chosen);
+        }
         self.note_peer_ahead(from, peer_chosen);
         self.try_complete_handover(effects);
         if peer_promise < self.promised
