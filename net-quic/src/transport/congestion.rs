@@ -34,15 +34,25 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(100);
 /// A longer queue lasts long enough to be measured as the round trip, or the peer was only paused.
 /// Timeouts allow three times the delay, which covers a message that is lost twice. More would only slow a failover.
 const DELAY_MAX: Duration = Duration::from_millis(200);
-/// How long a delay counts. Congestion control fills the link again within seconds of a loss.
-const MEMORY: Duration = Duration::from_secs(10);
+/// How long a delay counts, and how much of it. Congestion control fills the link again within seconds
+/// of a loss. But an unused window floods it only once, and that should not slow a later failover.
+const MEMORIES: [(Duration, Duration); 2] = [
+    (Duration::from_millis(2_500), DELAY_MAX),
+    (Duration::from_secs(10), Duration::from_millis(75)),
+];
 
-/// The longest recent delay on the path to one peer, in either direction, and when it expires.
+type DelayWithExpiry = Option<(Duration, Instant)>;
+
+/// The longest recent delay on the path to one peer, in either direction, for each of the [`MEMORIES`].
 #[derive(Debug, Default)]
-pub(crate) struct CongestionDelay(Mutex<Option<(Duration, Instant)>>);
+pub(crate) struct CongestionDelay(Mutex<[DelayWithExpiry; 2]>);
+
+fn unexpired(entry: DelayWithExpiry) -> Option<Duration> {
+    entry.filter(|(_, expires_at)| Instant::now() < *expires_at).map(|(delay, _)| delay)
+}
 
 impl CongestionDelay {
-    fn lock(&self) -> MutexGuard<'_, Option<(Duration, Instant)>> {
+    fn lock(&self) -> MutexGuard<'_, [DelayWithExpiry; 2]> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -53,14 +63,17 @@ impl CongestionDelay {
 
     /// `None` if no packet at all was lost recently.
     pub(crate) fn recent(&self) -> Option<Duration> {
-        self.lock().filter(|(_, expires_at)| Instant::now() < *expires_at).map(|(delay, _)| delay)
+        self.lock().iter().copied().filter_map(unexpired).max()
     }
 
     /// A much shorter delay does not keep a longer one from expiring.
     pub(crate) fn record(&self, delay: Duration) {
-        let (delay, current_delay) = (delay.min(DELAY_MAX), self.get());
-        if 2 * delay >= current_delay {
-            *self.lock() = Some((delay.max(current_delay), Instant::now() + MEMORY));
+        for (entry, (memory, delay_max)) in self.lock().iter_mut().zip(MEMORIES) {
+            let (delay, current_delay) =
+                (delay.min(delay_max), unexpired(*entry).unwrap_or_default());
+            if 2 * delay >= current_delay {
+                *entry = Some((delay.max(current_delay), Instant::now() + memory));
+            }
         }
     }
 }
@@ -132,14 +145,24 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_delay_counts_until_the_link_has_stopped_dropping_packets() {
-        let delay = CongestionDelay::default();
+        let (delay, memory) = (CongestionDelay::default(), MEMORIES[1].0);
         for (recorded_ms, expected_ms) in [(60, 60), (35, 60), (10, 60), (10, 10)] {
             delay.record(ms(recorded_ms));
             assert_eq!(delay.get(), ms(expected_ms), "after {recorded_ms} ms");
-            sleep(MEMORY / 2).await;
+            sleep(memory / 2).await;
         }
-        sleep(MEMORY / 2).await;
+        sleep(memory / 2).await;
         assert_eq!(delay.get(), Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flood_counts_in_full_only_briefly_unless_it_recurs() {
+        let delay = CongestionDelay::default();
+        for (recorded_ms, expected_ms) in [(200, 200), (150, 200), (60, 200), (60, 75)] {
+            delay.record(ms(recorded_ms));
+            assert_eq!(delay.get(), ms(expected_ms), "after {recorded_ms} ms");
+            sleep(ms(1_500)).await;
+        }
     }
 
     #[test]
