@@ -361,7 +361,7 @@ pub trait Service<P: Protocol> {
         self.wrapped()?.compaction()
     }
 
-    /// While the disk lacks headroom, a service that logs checkpoints begins one only when the driver
+    /// While the disk lacks headroom, a service begins a snapshot or checkpoint only when the driver
     /// [asks for it](Self::shorten_log).
     #[doc(hidden)]
     fn set_lacks_headroom(&mut self, lacks_headroom: bool) {

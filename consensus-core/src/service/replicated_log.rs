@@ -93,6 +93,8 @@ pub struct LogService<S> {
     checker: Option<Arc<dyn Checker>>,
     /// Whether the current or the next snapshot was requested in order to compact the log.
     is_compacting: bool,
+    /// See [`Service::set_lacks_headroom`].
+    lacks_headroom: bool,
     leader: Option<NodeId>,
     /// The newest known epoch, in which snapshots are sent to other nodes.
     newest_epoch: Epoch,
@@ -148,6 +150,7 @@ impl<S: StateMachine + 'static> LogService<S> {
             checkpoints: Checkpoints::default(),
             checker: None,
             is_compacting: false,
+            lacks_headroom: false,
             leader: None,
             newest_epoch: Epoch::ZERO,
             last_token: 0,
@@ -403,8 +406,9 @@ where
 
     fn shorten_log(&mut self, _now: Time, out: &mut Outbox<P>) {
         // The driver repeats the request while a large snapshot is being written. Do not write the
-        // snapshot twice.
-        let is_in_progress = self.bytes_since_snapshot.is_none() && self.is_compacting;
+        // snapshot twice, nor right after another one if their predecessor takes the room for that.
+        let is_in_progress =
+            self.bytes_since_snapshot.is_none() && (self.is_compacting || self.lacks_headroom);
         if self.limits.snapshot_bytes > 0 && !is_in_progress {
             self.is_compacting = true;
             self.request_snapshot(out);
@@ -421,6 +425,10 @@ where
             growth_bytes,
             is_running: self.bytes_since_snapshot.is_none(),
         })
+    }
+
+    fn set_lacks_headroom(&mut self, lacks_headroom: bool) {
+        self.lacks_headroom = lacks_headroom;
     }
 
     fn set_snapshot_bytes(&mut self, bytes: usize) {

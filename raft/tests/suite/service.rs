@@ -259,6 +259,28 @@ fn a_long_log_gets_one_snapshot_however_often_the_node_asks() {
     }
 }
 
+/// Regression: snapshots in quick succession filled the disk, so that the log could record none of
+/// them, and none could be deleted.
+#[test]
+fn a_service_without_headroom_takes_only_the_snapshots_that_the_node_times() {
+    let mut node = Node::new(1, Limits { snapshot_bytes: 1, ..Limits::default() });
+    Service::<Raft>::set_lacks_headroom(&mut node.service, true);
+    node.call(0, Bytes::new());
+    let open_session = node.take_proposed();
+    node.commit(open_session);
+    assert!(node.outbox.snapshots.is_empty(), "the interval has passed");
+    // A backup does not wait. The node asks for a shorter log meanwhile, and again afterwards.
+    node.service.keep_snapshot(Time::ZERO, &mut node.outbox);
+    for _ in 0..2 {
+        node.service.shorten_log(Time::ZERO, &mut node.outbox);
+        let Some(SnapshotOrder::Keep { manifest, .. }) = node.outbox.snapshots.pop() else {
+            panic!("none was ordered");
+        };
+        node.service.snapshot(Time::ZERO, SnapshotReport::Kept(manifest), &mut node.outbox);
+        assert!(node.outbox.snapshots.is_empty());
+    }
+}
+
 /// Keeps its state on disk, where it has the first two entries, and no results.
 struct OnDiskMachine;
 

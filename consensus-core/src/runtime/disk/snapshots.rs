@@ -65,7 +65,7 @@ struct ReportsInner {
     is_snapshot_requested: AtomicBool,
     /// Whether the log is too long and needs compaction.
     is_compaction_requested: AtomicBool,
-    /// Whether writes are paused for lack of disk space.
+    /// Whether disk space is so short that the service compacts only on request.
     lacks_headroom: AtomicBool,
     /// The size of the newest known snapshot in bytes, or zero if there is none.
     snapshot_bytes: AtomicU64,

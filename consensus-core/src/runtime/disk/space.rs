@@ -4,7 +4,8 @@
 //! Each group claims the space for its next compaction in the disk's [`SpaceBudget`]. The free space
 //! beyond all claims is the *headroom*. As it shrinks:
 //!
-//! 1. a group compacts early, once that frees more than the remaining headroom;
+//! 1. a group compacts early, once that frees more than the remaining headroom, and at no other time if a
+//!    further snapshot would exceed it;
 //! 2. without headroom, writes are rejected as busy until a compaction has made room. If none does, a
 //!    machine with shards [rewrites its replicas](replicas);
 //! 3. once the margin is used up too, the disk is *overdrawn*: a follower stops reading its leader's
@@ -74,6 +75,9 @@ pub(in crate::runtime) struct SpaceGuard {
     pub(in crate::runtime) is_active: bool,
     /// Writes are paused, so even an idle node must keep checking.
     pub(in crate::runtime) are_writes_paused: bool,
+    /// Only this guard begins compactions. The claim covers one snapshot, and the service or the log
+    /// might begin the next before the previous one is deleted.
+    pub(in crate::runtime) times_compactions: bool,
     /// Whether log messages are handled only as far as the overdraft covers them.
     rations_log_messages: bool,
     /// The bytes of records after which to check again. `None` with ample headroom.
@@ -280,6 +284,11 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         space_guard.observe_snapshot(self.protocol.snapshot(), log_usage);
         space_guard.is_active = claim.is_some();
         space_guard.are_writes_paused = balance.is_paused;
+        let snapshot_bytes = claim.map_or(0, |claim| claim.temporary_bytes);
+        space_guard.times_compactions = balance.headroom_bytes <= snapshot_bytes as i64;
+        if let Some(snapshot_reports) = &self.snapshot_reports {
+            snapshot_reports.set_lacks_headroom(space_guard.times_compactions);
+        }
         let headroom_share_bytes = balance.headroom_bytes.max(log_usage.segment_bytes as i64)
             as u64
             / (4 * balance.group_count);
@@ -353,9 +362,6 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         is_retry: bool,
     ) -> bool {
         let (_, obsolete_bytes, live_bytes) = sizes;
-        if let Some(snapshot_reports) = &self.snapshot_reports {
-            snapshot_reports.set_lacks_headroom(balance.is_paused);
-        }
         let disk = &self.record_writer.disk;
         let space_guard = &mut self.housekeeping.space;
         let mut is_checkpoint_due =

@@ -182,7 +182,7 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
         }
         // Shards decide for themselves when a quiet one is worth rewriting.
         let has_checkpoints = matches!(reports.compaction(), Some(Compaction::Checkpoint { .. }));
-        if has_checkpoints || self.housekeeping.space.are_writes_paused {
+        if has_checkpoints || self.housekeeping.space.times_compactions {
             return;
         }
         // Only a snapshot releases entries of a replicated log, and a quiet group takes its next

@@ -51,7 +51,7 @@ impl<S: StateMachine + 'static> LogService<S> {
         *bytes_since_snapshot += applied_bytes;
         let is_due = self.limits.snapshot_bytes > 0
             && *bytes_since_snapshot >= staggered_interval(self.limits.snapshot_bytes, self.node);
-        if is_due || self.is_snapshot_requested {
+        if (is_due && !self.lacks_headroom) || self.is_snapshot_requested {
             self.save_snapshot(out);
         }
     }
