@@ -312,10 +312,6 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
             return;
         }
         space_guard.retry_count = balance.retry_count;
-        if is_retry && let Some(snapshot_store) = &self.snapshot_store {
-            let commit_index = self.protocol.view().map_or(Index::ZERO, |log_view| log_view.commit);
-            snapshot_store.free_space(self.protocol.snapshot(), commit_index);
-        }
         let is_compaction_due = match compaction {
             None | Some(Compaction::Snapshot { is_running: true, .. }) => false,
             Some(Compaction::Snapshot { state_bytes, growth_bytes, .. }) => {
@@ -334,6 +330,13 @@ impl<A: Algorithm, T: Transport<A::Message>> Pump<A, T> {
                 self.make_room_for_shards(now, sizes, log_usage, balance, is_retry)
             }
         };
+        // A snapshot that the log has not adopted may take the room of the next one.
+        if (is_retry || is_compaction_due)
+            && let Some(snapshot_store) = &self.snapshot_store
+        {
+            let commit_index = self.protocol.view().map_or(Index::ZERO, |log_view| log_view.commit);
+            snapshot_store.free_space(self.protocol.snapshot(), commit_index);
+        }
         let space_guard = &mut self.housekeeping.space;
         if is_compaction_due && let Some(snapshot_reports) = &self.snapshot_reports {
             (space_guard.usage_at_compaction, space_guard.has_requested_snapshot) =
