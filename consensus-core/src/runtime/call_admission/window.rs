@@ -289,8 +289,10 @@ impl Window {
         let (since, completed_before) = round.rate_start;
         let rate = (self.completed - completed_before) * now.since(since).as_secs_f64().recip();
         self.path.end_round(&round, rate, conflicts);
-        // The calls from before a drain say nothing about its effect.
-        if round.slow.count == 0 && round.drained.count > 0 {
+        // The calls from before a drain say nothing about its effect. The first results after them
+        // may be only those of the shortest calls, such as for a local shard, so they set no new low.
+        let is_new_low = round.slow.get() < self.path.lowest_latency.get();
+        if round.drained.count > 0 && (round.slow.count == 0 || is_new_low) {
             return;
         }
         self.measure_latency(now, &round);

@@ -301,7 +301,8 @@ async fn overload(
 /// drains that leave a long link idle; bursts of jumbo packets that overflow a queue; a queue of session
 /// openings that passes for a slow path; a drain that is undone although it has lost no rate;
 /// a client whose send buffer is too small for a long link; calls that reach a slow
-/// application too late; a slow application that gets seconds of work although it already has a queue.
+/// application too late; a slow application that gets seconds of work although it already has a queue;
+/// a base that is measured on the calls for a local shard alone.
 const THIN_CLIENT_LINK_SEED: u64 = 11;
 const SHARED_QUEUE_SEED: u64 = 4;
 const DROPPING_LINK_SEED: u64 = 12;
@@ -322,8 +323,9 @@ const SEND_BUFFER_SEED: u64 = 390_070;
 const LATE_ARRIVALS_SEEDS: [u64; 2] = [390_053, 390_085];
 const STANDING_QUEUE_SEED: u64 = 450_189;
 const RESTORED_QUEUE_SEED: u64 = 330_181;
-/// Jumbo packets on a thin shared uplink, and on thin links that are full in both directions. Groups miss
-/// the first and shards the second: see the known misses in `docs/internals/simulator.md`.
+const LOCAL_SHARD_SEEDS: [u64; 2] = [820_102, 820_166];
+/// Jumbo packets on a thin shared uplink, and on thin links that are full in both directions. Shards
+/// miss the second: see the known misses in `docs/internals/simulator.md`.
 const THIN_JUMBO_SEEDS: [u64; 2] = [680_094, 640_163];
 /// This seed, and every eighth after it, has an application that takes 10 to 100 ms per call.
 const SLOW_APPLICATION_SEED: u64 = 5;
@@ -435,7 +437,12 @@ fn shards_survive_overload() {
     survives_overload::<OverShards>(
         |shards| sharded::Options { shards, ..Default::default() },
         false,
-        &[THIN_CLIENT_LINK_SEED, IDLE_LONG_LINK_SEEDS[2], STANDING_QUEUE_SEED, THIN_JUMBO_SEEDS[0]],
+        &[
+            &[THIN_CLIENT_LINK_SEED, IDLE_LONG_LINK_SEEDS[2], STANDING_QUEUE_SEED][..],
+            &THIN_JUMBO_SEEDS[..1],
+            &LOCAL_SHARD_SEEDS,
+        ]
+        .concat(),
     );
 }
 
@@ -445,8 +452,12 @@ fn groups_survive_overload() {
     survives_overload::<Raft>(
         |_| raft::Options::default(),
         true,
-        &[&[SHARED_QUEUE_SEED, LONG_THIN_LINK_SEED, JUMBO_BURST_SEEDS[1], THIN_JUMBO_SEEDS[1]][..], &FLOODED_LINK_SEEDS]
-            .concat(),
+        &[
+            &[SHARED_QUEUE_SEED, LONG_THIN_LINK_SEED, JUMBO_BURST_SEEDS[1]][..],
+            &THIN_JUMBO_SEEDS,
+            &FLOODED_LINK_SEEDS,
+        ]
+        .concat(),
     );
 }
 
