@@ -406,7 +406,7 @@ where
 
     fn shorten_log(&mut self, _now: Time, out: &mut Outbox<P>) {
         // The driver repeats the request while a large snapshot is being written. Do not write the
-        // snapshot twice, nor right after another one if their predecessor takes the room for that.
+        // snapshot twice, and without headroom queue none: the disk has no room for three.
         let is_in_progress =
             self.bytes_since_snapshot.is_none() && (self.is_compacting || self.lacks_headroom);
         if self.limits.snapshot_bytes > 0 && !is_in_progress {

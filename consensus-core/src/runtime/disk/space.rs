@@ -4,8 +4,8 @@
 //! Each group claims the space for its next compaction in the disk's [`SpaceBudget`]. The free space
 //! beyond all claims is the *headroom*. As it shrinks:
 //!
-//! 1. a group compacts early, once that frees more than the remaining headroom, and at no other time if a
-//!    further snapshot would exceed it;
+//! 1. a group compacts early, once that frees more than the remaining headroom. If the headroom is less
+//!    than a snapshot, nothing else starts a compaction;
 //! 2. without headroom, writes are rejected as busy until a compaction has made room. If none does, a
 //!    machine with shards [rewrites its replicas](replicas);
 //! 3. once the margin is used up too, the disk is *overdrawn*: a follower stops reading its leader's
@@ -75,7 +75,7 @@ pub(in crate::runtime) struct SpaceGuard {
     pub(in crate::runtime) is_active: bool,
     /// Writes are paused, so even an idle node must keep checking.
     pub(in crate::runtime) are_writes_paused: bool,
-    /// Only this guard begins compactions. The claim covers one snapshot, and the service or the log
+    /// Whether only this guard begins compactions. The claim covers one snapshot, and the service or the log
     /// might begin the next before the previous one is deleted.
     pub(in crate::runtime) times_compactions: bool,
     /// Whether log messages are handled only as far as the overdraft covers them.
