@@ -59,6 +59,8 @@ impl ServerDir {
     pub(crate) fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
         command.current_dir(self.path()).stdin(Stdio::null());
+        // At its start, MariaDB deletes all temporary tables there, including those of another server.
+        command.env("TMPDIR", self.path());
         if is_root() {
             command.uid(NOBODY_UID).gid(NOBODY_UID);
         }
