@@ -112,7 +112,7 @@ impl<A: Algorithm> ServiceRunner<A> {
         }
         !self.queued_calls.is_empty()
             || !self.abandoned_calls.is_empty()
-            || self.may_hold_calls && self.admission.iter().any(CallQueue::has_next_call)
+            || self.may_hold_calls && self.admission.iter().any(|queue| queue.next_turn().is_some())
             || self.has_snapshot_reports()
     }
 
@@ -268,7 +268,7 @@ impl<A: Algorithm> ServiceRunner<A> {
         abandoned_calls.sort_unstable();
         // Their slots become free here, so the caller's `release` ignores them.
         for queue in &mut self.admission {
-            for id in queue.remove_held(|id, _| abandoned_calls.binary_search(&id).is_ok()) {
+            for id in queue.remove_held(|id| abandoned_calls.binary_search(&id).is_ok()) {
                 calls.release(id);
             }
         }

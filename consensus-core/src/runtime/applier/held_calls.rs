@@ -107,7 +107,7 @@ impl<A: Algorithm> ServiceRunner<A> {
     }
 
     pub(super) fn reject_all_held(&mut self, refusal: Refusal) {
-        let ids = self.admission.iter_mut().flat_map(|queue| queue.remove_held(|_, _| true));
+        let ids = self.admission.iter_mut().flat_map(|queue| queue.remove_held(|_| true));
         let ids = ids.collect();
         self.reject_each(ids, refusal);
     }

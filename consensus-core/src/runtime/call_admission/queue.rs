@@ -22,12 +22,12 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
 /// The number of open calls divided by this limits the calls of one turn. Each turn admits one or more.
 const TURNS_PER_WINDOW_MIN: usize = 32;
 
-/// A source and a size class, which spans a factor of eight. So a client's small calls do not queue
+/// A size class, which spans a factor of eight, and a source. So a client's small calls do not queue
 /// behind its own large ones.
-type Flow = (u64, u32);
+type Flow = (u32, u64);
 
 fn flow_of(call: &QueuedCall) -> Flow {
-    (call.options.source, (Work::of_call(call.call.body.len()).cost() as u64).ilog(8))
+    ((Work::of_call(call.call.body.len()).cost() as u64).ilog(8), call.options.source)
 }
 
 #[derive(Debug)]
@@ -73,12 +73,17 @@ impl CallQueue {
         self.queues.contains_key(&flow_of(call))
     }
 
-    /// Whether [`next_call`](Self::next_call) has a call.
-    pub(in crate::runtime) fn has_next_call(&self) -> bool {
-        let oldest_call = self.turns.front().and_then(|flow| self.queues.get(flow)?.front());
-        self.paused_until.is_none()
-            && oldest_call
-                .is_some_and(|held| self.window.has_room(held.call.call.body.len(), held.deadline))
+    /// The place in `turns` of the flow that is served next. While large calls wait for bytes, the smallest go ahead.
+    pub(in crate::runtime) fn next_turn(&self) -> Option<usize> {
+        let oldest_call = |index| self.queues.get(self.turns.get(index)?)?.front();
+        let first = oldest_call(0).filter(|_| self.paused_until.is_none())?;
+        if self.window.has_room(first.call.call.body.len(), first.deadline) {
+            return Some(0);
+        }
+        let (smallest_class, _) = self.queues.keys().next()?;
+        let index = self.turns.iter().position(|(class, _)| class == smallest_class)?;
+        let body_bytes = oldest_call(index)?.call.call.body.len();
+        self.window.has_room_beside_larger_calls(body_bytes).then_some(index)
     }
 
     /// Judges a new call. Without overload, one that finds room is admitted however late it is,
@@ -124,9 +129,7 @@ impl CallQueue {
 
     /// Takes the waiting call whose turn it is, if the window has room.
     pub(in crate::runtime) fn next_call(&mut self, now: Time) -> Option<QueuedCall> {
-        if !self.has_next_call() {
-            return None;
-        }
+        let index = self.next_turn()?;
         if self.burst.0 != now {
             self.burst = (now, self.window.open);
         } else if let Some(gap) = self.window.gap_after_burst(self.burst.1) {
@@ -134,14 +137,13 @@ impl CallQueue {
             return None;
         }
         self.window.round.was_full = true;
-        let flow = *self.turns.front()?;
-        let flow_count = self.queues.len();
+        let flow = self.turns.remove(index)?;
         let queue = self.queues.get_mut(&flow)?;
         // In a queue that is far too long, the oldest call is always about to expire, and any delay would
         // waste it. The newest has time to spare.
         let wait_max = queue.back()?.deadline.since(now + self.window.time_needed());
         // The flows take turns, so a short queue is served soon however long the others are.
-        let calls_ahead = self.held.calls.min((queue.len() * flow_count) as f64);
+        let calls_ahead = self.held.calls.min((queue.len() * (self.turns.len() + 1)) as f64);
         let work_ahead = Work::of_call((self.held.bytes / self.held.calls) as usize) * calls_ahead;
         let work_max = self.window.path.work_for(wait_max * 3 / 2);
         let is_too_long = self.window.path.rate.calls > 0.0 && work_ahead.cost() > work_max.cost();
@@ -150,15 +152,15 @@ impl CallQueue {
         self.window.note_timeout(deadline.since(arrived_at));
         let work = Work::of_call(call.call.body.len());
         (self.turn, self.held) = (self.turn + work, self.held - work);
-        let was_last_call = queue.is_empty();
-        if was_last_call || self.is_turn_over() {
-            self.previous_turn = mem::take(&mut self.turn);
-            self.turns.rotate_left(1);
-        }
-        if was_last_call {
-            self.turns.pop_back();
+        if queue.is_empty() {
             self.queues.remove(&flow);
+        } else if self.is_turn_over() {
+            self.turns.push_back(flow);
+        } else {
+            self.turns.push_front(flow);
+            return Some(call);
         }
+        self.previous_turn = mem::take(&mut self.turn);
         Some(call)
     }
 
@@ -211,17 +213,14 @@ impl CallQueue {
                     && served_at.max(now + open_time) < held.deadline
             });
         }
-        let late_ids = self.remove_held(|_, deadline| deadline <= finishes_at);
-        self.window.round.rejected_count += late_ids.len();
-        (due_calls, late_ids)
+        let late_calls = self.remove_calls(|held| held.deadline <= finishes_at);
+        self.window.round.rejected_count += late_calls.len();
+        (due_calls, late_calls.iter().map(|late| late.call.id).collect())
     }
 
-    /// Removes and returns the waiting calls that `should_remove` selects by ID and deadline.
-    pub(in crate::runtime) fn remove_held(
-        &mut self,
-        should_remove: impl Fn(CallId, Time) -> bool,
-    ) -> Vec<CallId> {
-        let calls = self.remove_calls(|held| should_remove(held.call.call.id, held.deadline));
+    /// Removes and returns the waiting calls that `pick` selects.
+    pub(in crate::runtime) fn remove_held(&mut self, pick: impl Fn(CallId) -> bool) -> Vec<CallId> {
+        let calls = self.remove_calls(|held| pick(held.call.call.id));
         calls.iter().map(|removed| removed.call.id).collect()
     }
 
@@ -253,9 +252,7 @@ impl CallQueue {
         deadline: Time,
     ) {
         let index = slot_index(id) as usize;
-        if self.charges.len() <= index {
-            self.charges.resize(index + 1, None);
-        }
+        self.charges.resize(self.charges.len().max(index + 1), None);
         if self.held.calls > 0.0 && !self.window.has_room(body_bytes, deadline) {
             self.overtaking_call.get_or_insert(id);
         }
@@ -271,9 +268,9 @@ impl CallQueue {
         id: CallId,
         has_result: bool,
     ) -> Option<Time> {
-        self.overtaking_call.take_if(|call| *call == id);
+        let is_extra = self.overtaking_call.take_if(|call| *call == id).is_some();
         let charge = self.charges.get_mut(slot_index(id) as usize)?.take()?;
-        self.window.release(now, charge, has_result);
+        self.window.release(now, charge, has_result, is_extra);
         Some(charge.deadline)
     }
 

@@ -402,7 +402,7 @@ fn a_window_that_completes_at_once_is_refilled_in_parts() {
     admission.on_ended(now, CallId(0), true);
     admission.on_batch_ended(now, 0);
     for id in 0..1_000 {
-        admission.hold(now, queued_call(CallId(id), 0, Bytes::new()), now + 10 * SECOND);
+        admission.hold(now, queued_call(CallId(id), 0, vec![0; 4_000].into()), now + 10 * SECOND);
     }
     let mut bursts = Vec::new();
     while bursts.len() < 4 {
@@ -597,6 +597,27 @@ fn small_calls_do_not_wait_for_the_bytes_of_large_ones() {
         count_admitted(&mut admission, Time::ZERO, body_bytes)
     };
     assert_eq!([admitted_count(16), admitted_count(1 << 20)], [123, 0]);
+}
+
+#[test]
+fn small_calls_that_were_held_do_not_wait_for_the_turn_of_a_large_one() {
+    let mut admission = write_queue(&BusyWindows::default());
+    let deadline = Time::ZERO + SECOND;
+    (0..4).for_each(|id| admission.on_admitted(Time::ZERO, CallId(1_000 + id), 1 << 20, deadline));
+    admission.hold(Time::ZERO, call_of(1 << 20), deadline);
+    for id in 1..=200 {
+        admission.hold(Time::ZERO, queued_call(CallId(id), 1, vec![0; 16].into()), deadline);
+    }
+    let admit_next = |admission: &mut CallQueue| {
+        let call = admission.next_call(Time::ZERO)?.call;
+        admission.on_admitted(Time::ZERO, call.id, call.body.len(), deadline);
+        Some(call.id.0)
+    };
+    let ids: Vec<_> = core::iter::from_fn(|| admit_next(&mut admission)).collect();
+    assert_eq!(ids, Vec::from_iter(1..=123));
+    // The large call has kept its turn.
+    admission.on_ended(Time::ZERO, CallId(1_000), false);
+    assert_eq!(admit_next(&mut admission), Some(0));
 }
 
 #[test]

@@ -217,7 +217,7 @@ impl Window {
     }
 
     /// Frees the share of a call that has ended. Without a result, it says nothing about the rate.
-    pub(super) fn release(&mut self, now: Time, charge: Charge, has_result: bool) {
+    pub(super) fn release(&mut self, now: Time, charge: Charge, has_result: bool, is_extra: bool) {
         let Charge { admitted_at, deadline, work, completed_before } = charge;
         let timeout = deadline.since(admitted_at);
         // A short queue would clearly have saved the late call, unless other slow calls need far less time.
@@ -242,19 +242,22 @@ impl Window {
         }
         self.last_result_at = Some(now);
         // Growing only between rounds would take long: double, like TCP's slow start.
-        if self.record_latency(admitted_at, now.since(admitted_at)) && self.round.was_full {
+        if self.record_latency(now, now.since(admitted_at), is_extra) && self.round.was_full {
             self.limit = (self.limit() + work).min((self.open + work) * 2.0).max(self.limit);
         }
     }
 
-    /// Returns whether the call has met no queue.
-    fn record_latency(&mut self, admitted_at: Time, latency: Duration) -> bool {
+    /// Returns whether the call has met no queue. A call `is_extra` if it was admitted without room.
+    fn record_latency(&mut self, now: Time, latency: Duration, is_extra: bool) -> bool {
         if latency < PROMPT_LATENCY {
             return self.path.latency.is_zero()
                 && self.round.slow.count == 0
                 && self.round.drained.count == 0;
         }
-        if matches!(self.phase, Phase::Draining { started_at, .. } if admitted_at < started_at) {
+        // An extra call still waits in the old queue, and must not pass for proof of a slower path.
+        let is_behind = is_extra && self.host.sharer_count() == 1;
+        let age = if is_behind { latency + self.path.latency / 2 } else { latency };
+        if matches!(self.phase, Phase::Draining { started_at, .. } if now < started_at + age) {
             self.round.drained.add(latency);
             return false;
         }

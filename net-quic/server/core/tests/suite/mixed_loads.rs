@@ -404,7 +404,8 @@ fn a_burst_leaves_no_trace<A: Runnable>(
 /// reads behind the writes of a slow application; copies of a large value that delay its replacement,
 /// made by shards, by acceptors and by a client; turns that make a shared connection late; a drain after a false alarm;
 /// reads and writes that take each other's share of an application; aborted transfers that fill the links;
-/// small calls behind the large ones of their connection; and large calls that wait until they are late.
+/// small calls behind the large ones of their connection; large calls that wait until they are late;
+/// and small calls that wait for the turn of a large one.
 /// Transactions also get a light load, which they serve without admission.
 const HOT_READERS_SEED: u64 = 9;
 const LARGE_HOT_VALUE_SEED: u64 = 70_185;
@@ -428,6 +429,7 @@ const FALLING_SHARE_SEEDS: [u64; 2] = [310_137, 350_061];
 const ABORTED_PAYLOAD_SEEDS: [u64; 2] = [350_097, 330_095];
 const SHARED_CONNECTION_SEED: u64 = 370_137;
 const OVERTAKEN_CALLS_SEEDS: [u64; 2] = [430_116, 290_043];
+const HELD_SMALL_CALLS_SEEDS: [u64; 2] = [820_014, 860_023];
 const LIGHT_LOAD_SEED: u64 = 6;
 
 macro_rules! mixed_load_tests {
@@ -466,10 +468,10 @@ mixed_load_tests! {
     in_paxos: Paxos, |_| Default::default(), false, [IMPORT_SEED, PAXOS_IMPORT_SEED, FALSE_ALARM_SEEDS[0], FALLING_SHARE_SEEDS[0], OVERTAKEN_CALLS_SEEDS[0]], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, QUEUED_WRITERS_SEED, REPORTED_VALUE_SEED];
     in_multipaxos: MultiPaxos, |_| Default::default(), false, [IMPORT_SEED, LONG_QUEUE_SEED, WAITING_READS_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, LATE_RESPONSES_SEED];
     in_raft: Raft, |_| Default::default(), false, [IMPORT_SEED, SMALL_WRITES_SEED, FALLING_SHARE_SEEDS[1], OVERTAKEN_CALLS_SEEDS[1]], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, JITTER_SEED];
-    in_twophase: TwoPhase, |_| Default::default(), false, [LIGHT_LOAD_SEED, FALSE_ALARM_SEEDS[1], ABORTED_PAYLOAD_SEEDS[0]], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
+    in_twophase: TwoPhase, |_| Default::default(), false, [LIGHT_LOAD_SEED, FALSE_ALARM_SEEDS[1], ABORTED_PAYLOAD_SEEDS[0], HELD_SMALL_CALLS_SEEDS[0]], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
     // Classic mode assumes bounded delays, which a full link does not have.
     in_threephase: ThreePhase, |_| threephase::Options { mode: threephase::Mode::Quorum, ..Default::default() }, false, [LIGHT_LOAD_SEED, NEARLY_LATE_SEED, SHARED_CONNECTION_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, ABORTED_PAYLOAD_SEEDS[1]];
-    in_a_replicated_coordinator: OverRaft, |_| Default::default(), false, [LIGHT_LOAD_SEED, LARGE_WRITES_SEED, UNEQUAL_TURNS_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
+    in_a_replicated_coordinator: OverRaft, |_| Default::default(), false, [LIGHT_LOAD_SEED, LARGE_WRITES_SEED, UNEQUAL_TURNS_SEED, HELD_SMALL_CALLS_SEEDS[1]], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
     in_shards: OverShards, |shards| sharded::Options { shards, ..Default::default() }, false, [LIGHT_LOAD_SEED, SHARDS_IMPORT_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED, COPIED_VALUE_SEED, RESENT_COMMAND_SEED];
     in_groups: Raft, |_| Default::default(), true, [IMPORT_SEED], [HOT_READERS_SEED, LARGE_HOT_VALUE_SEED];
 }

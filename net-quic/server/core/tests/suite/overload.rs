@@ -302,7 +302,7 @@ async fn overload(
 /// openings that passes for a slow path; a drain that is undone although it has lost no rate;
 /// a client whose send buffer is too small for a long link; calls that reach a slow
 /// application too late; a slow application that gets seconds of work although it already has a queue;
-/// a base that is measured on the calls for a local shard alone.
+/// a base that is measured on the calls for a local shard alone, or on a call that has overtaken a drain.
 const THIN_CLIENT_LINK_SEED: u64 = 11;
 const SHARED_QUEUE_SEED: u64 = 4;
 const DROPPING_LINK_SEED: u64 = 12;
@@ -323,6 +323,7 @@ const SEND_BUFFER_SEED: u64 = 390_070;
 const LATE_ARRIVALS_SEEDS: [u64; 2] = [390_053, 390_085];
 const STANDING_QUEUE_SEED: u64 = 450_189;
 const RESTORED_QUEUE_SEED: u64 = 330_181;
+const OVERTAKEN_DRAIN_SEED: u64 = 860_181;
 const LOCAL_SHARD_SEEDS: [u64; 2] = [820_102, 820_166];
 /// Jumbo packets on a thin shared uplink, and on thin links that are full in both directions. Shards
 /// miss the second: see the known misses in `docs/internals/simulator.md`.
@@ -453,7 +454,7 @@ fn groups_survive_overload() {
         |_| raft::Options::default(),
         true,
         &[
-            &[SHARED_QUEUE_SEED, LONG_THIN_LINK_SEED, JUMBO_BURST_SEEDS[1]][..],
+            &[SHARED_QUEUE_SEED, LONG_THIN_LINK_SEED, JUMBO_BURST_SEEDS[1], OVERTAKEN_DRAIN_SEED][..],
             &THIN_JUMBO_SEEDS,
             &FLOODED_LINK_SEEDS,
         ]
