@@ -23,7 +23,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(10);
 const TURNS_PER_WINDOW_MIN: usize = 32;
 
 /// A size class, which spans a factor of eight, and a source. So a client's small calls do not queue
-/// behind its own large ones.
+/// behind its own large ones. The class comes first, so that the first key of a map has the smallest calls.
 type Flow = (u32, u64);
 
 fn flow_of(call: &QueuedCall) -> Flow {

@@ -247,14 +247,14 @@ impl Window {
         }
     }
 
-    /// Returns whether the call has met no queue. A call `is_extra` if it was admitted without room.
+    /// Returns whether the call has met no queue. It `is_extra` if it overtook the waiting calls without room.
     fn record_latency(&mut self, now: Time, latency: Duration, is_extra: bool) -> bool {
         if latency < PROMPT_LATENCY {
             return self.path.latency.is_zero()
                 && self.round.slow.count == 0
                 && self.round.drained.count == 0;
         }
-        // An extra call still waits in the old queue, and must not pass for proof of a slower path.
+        // Early in a drain, an extra call waits in the old queue. A lone window would take that for a slower path.
         let is_behind = is_extra && self.host.sharer_count() == 1;
         let age = if is_behind { latency + self.path.latency / 2 } else { latency };
         if matches!(self.phase, Phase::Draining { started_at, .. } if now < started_at + age) {
