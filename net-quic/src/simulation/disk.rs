@@ -20,7 +20,10 @@ use std::{
     io::{self, ErrorKind},
     os::unix::fs::{FileExt as _, MetadataExt as _},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, Weak},
+    sync::{
+        Arc, Mutex, MutexGuard, Weak,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 const SECTOR_BYTES: u64 = 512;
@@ -111,6 +114,8 @@ struct Inode {
     file: File,
     /// None until the first change.
     journal: Mutex<Option<Journal>>,
+    /// Whether a name of the file has been removed or replaced. Saves a system call per dirty file and write.
+    has_lost_name: AtomicBool,
 }
 
 impl Inode {
@@ -119,7 +124,8 @@ impl Inode {
     }
 
     fn has_name(&self) -> bool {
-        self.file.metadata().is_ok_and(|metadata| metadata.nlink() > 0)
+        !self.has_lost_name.load(Relaxed)
+            || self.file.metadata().is_ok_and(|metadata| metadata.nlink() > 0)
     }
 
     fn content(&self) -> io::Result<Vec<u8>> {
@@ -182,8 +188,8 @@ impl Disk {
         self.inodes.retain(|_, inode| inode.strong_count() > 0);
         let weak_inode = self.inodes.entry(file.metadata()?.ino()).or_default();
         Ok(Some(weak_inode.upgrade().unwrap_or_else(|| {
-            let journal = Mutex::default();
-            let inode = Arc::new(Inode { file, journal });
+            let (journal, has_lost_name) = Default::default();
+            let inode = Arc::new(Inode { file, journal, has_lost_name });
             *weak_inode = Arc::downgrade(&inode);
             inode
         })))
@@ -443,6 +449,7 @@ impl FileSystem for SimulatedFiles {
         let (moved_inode, replaced_inode) = (disk.inode(from)?, disk.inode(to)?);
         fs::rename(from, to)?;
         if let Some(replaced_inode) = &replaced_inode {
+            replaced_inode.has_lost_name.store(true, Relaxed);
             disk.account_resize(replaced_inode.length()?, 0)?;
         }
         disk.relinks.push(vec![
@@ -460,6 +467,7 @@ impl FileSystem for SimulatedFiles {
         let mut disk = self.begin_modification(Operation::Remove, 0)?;
         let removed_inode = disk.inode(file)?.ok_or(ErrorKind::NotFound)?;
         fs::remove_file(file)?;
+        removed_inode.has_lost_name.store(true, Relaxed);
         disk.relinks.push(vec![Relink {
             path: file.to_owned(),
             old_inode: Some(Arc::clone(&removed_inode)),
