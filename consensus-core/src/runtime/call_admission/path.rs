@@ -143,17 +143,19 @@ impl Path {
     /// Whether a base of the current latency is more than the path seemed to need, but within the timeout.
     /// No round trip shows the slow disk of a peer, or the writes that reads wait for.
     pub(super) fn has_slowed(&self) -> bool {
-        !self.has_conflicts && (self.allowed_max()..self.timeout).contains(&self.latency)
+        !self.has_conflicts && (self.allowed_max(false)..self.timeout).contains(&self.latency)
     }
 
     /// The upper limit of the allowed latency, whatever base was measured. Groups that share a link see each
     /// other's queues as the base, and would otherwise outbid each other until all calls are late.
-    pub(super) fn allowed_max(&self) -> Duration {
+    pub(super) fn allowed_max(&self, is_shared: bool) -> Duration {
         let lowest = self.lowest_latency.get();
         let timeout_share = (self.timeout / 3).max(ROUND_MIN.min(self.timeout / 2));
         // A path may need more, if it has not been fast lately or its links explain the latency. A quarter is for noise.
-        let transit = (self.latency * 5 / 4).min(self.transit_max());
-        let latency_max = timeout_share.max(lowest * 5 / 4 + self.round_trip).max(transit);
+        // The queues of groups lengthen their round trip too, but their calls take only one step.
+        let transit_max = if is_shared { 2 * self.round_trip } else { self.transit_max() };
+        let recent = lowest * 5 / 4 + if is_shared { Duration::ZERO } else { self.round_trip };
+        let latency_max = timeout_share.max(recent).max(transit_max.min(self.latency * 5 / 4));
         // The work of aborted calls outlasts a drain and inflates the base, so each queue would justify a
         // longer one. The lowest latency may be half the usual one, and a lost packet adds a round trip.
         let conflicts_max = 2 * lowest + self.round_trip.min(lowest / 2);

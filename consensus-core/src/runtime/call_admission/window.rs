@@ -116,10 +116,9 @@ impl Window {
 
     /// Whether only bytes fill the window, and calls of this size add hardly any.
     pub(super) fn has_room_beside_larger_calls(&self, body_bytes: usize) -> bool {
-        let (minimum, limit) = (self.minimum(), self.limit());
+        let (minimum, Work { calls, bytes }) = (self.minimum(), self.limit());
         let equal_calls = Work::of_call(body_bytes) * (self.open.calls + 1.0);
-        self.open.bytes >= limit.bytes
-            && equal_calls.is_below(Work { calls: limit.calls, ..minimum })
+        self.open.bytes >= bytes && equal_calls.is_below(Work { calls, ..minimum })
     }
 
     fn calls_min(&self) -> f64 {
@@ -250,9 +249,8 @@ impl Window {
     /// Returns whether the call has met no queue. It `is_extra` if it overtook the waiting calls without room.
     fn record_latency(&mut self, now: Time, latency: Duration, is_extra: bool) -> bool {
         if latency < PROMPT_LATENCY {
-            return self.path.latency.is_zero()
-                && self.round.slow.count == 0
-                && self.round.drained.count == 0;
+            let Round { slow, drained, .. } = &self.round;
+            return self.path.latency.is_zero() && slow.count == 0 && drained.count == 0;
         }
         // Early in a drain, an extra call waits in the old queue. A lone window would take that for a slower path.
         let is_behind = is_extra && self.host.sharer_count() == 1;
@@ -315,8 +313,7 @@ impl Window {
             // Slightly too much, so that a drain follows and corrects a base that is too high.
             let step = self.path.work_for(allowed_latency - latency + allowed_latency / 8);
             // The latency shows a step only a round later, so whole steps would overshoot under overload.
-            let step = if self.is_overloaded { step * 0.5 } else { step };
-            self.limit = self.limit() + step;
+            self.limit = self.limit() + if self.is_overloaded { step * 0.5 } else { step };
         } else if latency > allowed_latency && !self.is_lenient() {
             self.has_been_late = true;
             if self.exceeds_minimum(round.peak) {
@@ -366,7 +363,8 @@ impl Window {
                 self.accept_slower_path(now, round, previous_latency);
             }
         }
-        self.allowed_latency = self.allowed_latency.min(self.path.allowed_max()).max(allowance);
+        let allowed_max = self.path.allowed_max(self.host.sharer_count() > 1);
+        self.allowed_latency = self.allowed_latency.min(allowed_max).max(allowance);
         if let Phase::Draining { peak, rate, .. } = self.phase
             && latency <= self.allowed_latency
         {
@@ -378,8 +376,8 @@ impl Window {
             // That load may have been far too high, and its queue still growing.
             let carried = rate.max(self.path.rate) * self.allowed_latency.as_secs_f64();
             let time_max = (2 * self.allowed_latency).min(self.path.timeout * 3 / 4);
-            self.limit =
-                self.limit.max((peak * share).min(carried).min(self.path.work_for(time_max)));
+            let restored = (peak * share).min(carried).min(self.path.work_for(time_max));
+            self.limit = self.limit.max(restored);
         }
     }
 
