@@ -171,8 +171,9 @@ async fn a_call_that_was_never_sent_is_definitely_not_executed() {
     );
 }
 
-/// All clients reconnect simultaneously after a node restarts.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// All clients reconnect simultaneously after a node restarts. On several threads, each handshake could
+/// end before the next client has been created.
+#[tokio::test]
 #[ignore = "long tier: too slow without optimization"]
 async fn concurrent_clients_are_all_served_though_few_may_connect_at_a_time() {
     let ca = generate_ca();
