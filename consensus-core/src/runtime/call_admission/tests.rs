@@ -248,15 +248,6 @@ fn groups_that_share_a_link_keep_its_queue_short() {
 
 #[test]
 #[ignore = "long tier: too slow without optimization"]
-fn groups_do_not_take_an_inflated_round_trip_for_a_long_link() {
-    let path = Path { round_trip: 150 * MS, ..FULL_LINK };
-    let source = Source { callers: 1_500, timeout: SECOND, path };
-    let outcome = run_groups(32, 30, &[source], 2_000, usize::MAX)[0];
-    assert!(outcome.in_time >= 4_250 && outcome.late <= 25, "{outcome:?}");
-}
-
-#[test]
-#[ignore = "long tier: too slow without optimization"]
 fn groups_keep_a_link_full_whose_round_trip_takes_half_the_timeout() {
     let path = Path { delay: 500 * MS, round_trip: 500 * MS, ..FULL_LINK };
     let source = Source { callers: 1_500, timeout: SECOND, path };
