@@ -75,9 +75,34 @@ pub(super) fn warning(run: &Run) -> Option<String> {
     })
 }
 
+/// A warning if local nodes with their own uplinks stand for separate machines, but have used up the cores that they share.
+pub(super) fn shared_cores_warning(run: &Run, machine_cores: u32) -> Option<String> {
+    run.link.as_ref().filter(|link| link.contains("uplink"))?;
+    let used_cores = run.generator_cpu.map(|cpu| cpu.cores / cpu.share)?;
+    (used_cores >= SATURATED_UTILIZATION * f64::from(machine_cores)).then(|| {
+        "saturated: nodes and clients used up the cores that they share, so the uplinks may allow more; \
+         use more cores, or a slower uplink"
+            .to_owned()
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_run_on_uplinks_is_marked_if_it_saturates_the_shared_cores() {
+        let is_marked = |link: &str, node_cores, machine_cores| {
+            let mut run = Run::default();
+            run.link = Some(link.to_owned());
+            run.generator_cpu = Some(assess(0.2, node_cores, true, machine_cores));
+            shared_cores_warning(&run, machine_cores).is_some()
+        };
+        assert!(is_marked("uplink=10Mbit", 1.6, 2));
+        assert!(!is_marked("uplink=10Mbit", 0.8, 2));
+        assert!(!is_marked("uplink=10Mbit", 1.6, 8));
+        assert!(!is_marked("delay=1ms", 1.6, 2));
+    }
 
     #[test]
     fn the_generator_is_the_limit_if_it_uses_most_of_a_saturated_machine() {

@@ -178,6 +178,8 @@ pub(crate) async fn run(job: &Job<'_>) -> anyhow::Result<model::Run> {
     }
     let generator_warning = generator_cpu::warning(&run);
     run.verdict.reasons.extend(generator_warning);
+    let cores_warning = generator_cpu::shared_cores_warning(&run, cores());
+    run.verdict.reasons.extend(cores_warning.filter(|_| plan.is_local()));
     let pause_warning = pauses::warning(&run);
     run.verdict.reasons.extend(pause_warning);
     if let Some(disconnection) = disconnection {

@@ -422,6 +422,15 @@ fn a_cluster_size_has_one_row_and_one_line_for_each_way_to_spread_the_work() {
 }
 
 #[test]
+fn a_cluster_size_names_the_rows_that_the_shared_cores_have_limited() {
+    let mut runs =
+        [sized(3, false, 20.0), sized(7, false, 40.0), sized(3, true, 10.0), sized(7, true, 20.0)];
+    runs[3].verdict.reasons.push("saturated: nodes and clients used up the cores".into());
+    let text = experiment(Topic::Size, runs).answer().unwrap().text;
+    assert!(text.ends_with("on separate machines: paxos (clients at all nodes)."), "{text}");
+}
+
+#[test]
 fn the_busiest_node_is_marked_unless_a_cost_is_unknown() {
     let mut run = sized(3, false, 20.0);
     let text = |run: &Run| experiment(Topic::Size, [run.clone()]).report.to_text();

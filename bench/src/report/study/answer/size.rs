@@ -38,6 +38,12 @@ impl Results<'_, '_> {
             title: format!("busiest of {largest_cluster}, share of the {}", resource.title()),
             cells: self.rows.iter().map(share_cell).collect(),
         });
-        (vec![(!shares.is_empty()).then_some(sentence)], columns)
+        let saturated_rows = self.rows_with(|group| {
+            let mut reasons = group.runs.iter().flat_map(|run| &run.verdict.reasons);
+            reasons.any(|reason| reason.starts_with("saturated:"))
+        });
+        let subject = "These used up the shared cores, and may scale better on separate machines";
+        let caveat = self.list_sentence(subject, &saturated_rows);
+        (vec![(!shares.is_empty()).then_some(sentence), caveat], columns)
     }
 }
