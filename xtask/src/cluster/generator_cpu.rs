@@ -76,8 +76,10 @@ pub(super) fn warning(run: &Run) -> Option<String> {
 }
 
 /// A warning if local nodes with their own uplinks stand for separate machines, but have used up the cores that they share.
+/// The answer of `study size` recognizes it by its first word.
 pub(super) fn shared_cores_warning(run: &Run, machine_cores: u32) -> Option<String> {
     run.link.as_ref().filter(|link| link.contains("uplink"))?;
+    // The generator's share is of its own and the nodes' CPU time together.
     let used_cores = run.generator_cpu.map(|cpu| cpu.cores / cpu.share)?;
     (used_cores >= SATURATED_UTILIZATION * f64::from(machine_cores)).then(|| {
         "saturated: nodes and clients used up the cores that they share, so the uplinks may allow more; \
